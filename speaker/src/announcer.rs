@@ -66,7 +66,7 @@ pub(crate) struct Watches {
     pub(crate) plan: watch::Receiver<Arc<Plan>>,
     pub(crate) interfaces: InterfacesWatch,
     /// The addresses of all pools, for detecting overlap with a DHCP range.
-    pub(crate) pooled: watch::Receiver<Arc<AddressSet>>,
+    pub(crate) pool_addresses: watch::Receiver<Arc<AddressSet>>,
     /// The DHCP broadcasts that the address check's socket receives. If `None`, each interface opens its own socket
     /// for DHCP.
     pub(crate) dhcp: Option<DhcpFrames>,
@@ -87,13 +87,15 @@ pub struct Announcer {
 #[derive(Clone, Debug)]
 struct Shared {
     settings: Settings,
+    /// Forbids sending after this process has stalled, because a peer may have taken the VIPs.
     watchdog: Watchdog,
     plan: watch::Receiver<Arc<Plan>>,
     interfaces: InterfacesWatch,
-    pooled: watch::Receiver<Arc<AddressSet>>,
+    pool_addresses: watch::Receiver<Arc<AddressSet>>,
     dhcp: Option<DhcpFrames>,
     /// The idle packet sockets, from which each task takes those for its interface.
     sockets: SocketPool,
+    /// The VIPs that are being answered, with their interfaces.
     table: AnsweringTable,
     unserved: Arc<watch::Sender<Unserved>>,
     observed_hosts: Mailbox<ObservedHosts>,
@@ -125,7 +127,7 @@ impl Announcer {
         let Watches {
             plan,
             interfaces,
-            pooled,
+            pool_addresses,
             dhcp,
             observations,
         } = watches;
@@ -135,7 +137,7 @@ impl Announcer {
                 watchdog,
                 plan,
                 interfaces,
-                pooled,
+                pool_addresses,
                 dhcp,
                 sockets,
                 table: AnsweringTable::default(),
@@ -215,7 +217,7 @@ impl Shared {
             .announcements
             .values()
             .flat_map(|announcement| announcement.interfaces.iter().copied())
-            // Interfaces with conflict probes or periodic checks.
+            // Interfaces on which a VIP is probed: a new one for conflicts (`trials`), or a peer's (`checks`).
             .chain(
                 plan.trials
                     .values()
@@ -223,7 +225,7 @@ impl Shared {
                     .flatten()
                     .copied(),
             )
-            // Interfaces on which a competing owner is monitored.
+            // Interfaces on which another node also acts as the owner, and this node has yielded to it.
             .chain(plan.yielded.values().flat_map(|links| links.keys().copied()))
             .collect();
         let interfaces = self.interfaces.borrow_and_update();

@@ -12,6 +12,13 @@
 //! runs the BGP sessions.
 //!
 //! During an API server outage the thread only marks the state as outdated. Announcements are unaffected.
+//!
+//! The protocol thread runs gossip and the election. Its *reports* are the status that each claim should have, and
+//! its *observations* describe this node's peers, links and faults, which the NodeState object shows.
+//!
+//! For example, the controller creates a claim. The watch event updates the index, and the next snapshot takes the
+//! VIP to the election. If this node wins, a report comes back, and the writer sets the owner in the claim's
+//! status.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -95,8 +102,10 @@ struct ApiLoop {
     client: Client,
     readiness: Readiness,
     watch_metrics: WatchMetrics,
+    /// The channels to and from the protocol thread.
     ports: SourcePorts,
     index: ApiIndex,
+    /// The metric of the Services whose pods are all unready.
     unready: UnreadyServices,
     writer: Writer,
     bgp: Bgp,
@@ -105,15 +114,19 @@ struct ApiLoop {
     events: mpsc::Receiver<ApiEvent>,
     /// The task and the readiness guard of the EndpointSlice watch, while it runs.
     slices: Option<(JoinHandle<()>, Guard)>,
+    /// Learns IPv6 prefixes from router advertisements.
     routers: RouterSocket,
     kernel: KernelView,
     check_kernel_at: Instant,
+    /// Notices when the node loses its InternalIP.
     address: NodeAddress,
     /// Whether the node cannot pass connections on to pods.
     cannot_forward: bool,
-    /// Whether the address check may send TCP SYNs through this node, besides ARP and NDP requests.
+    /// Whether the address check, in which speakers test each other's VIPs, may send TCP SYNs through this node,
+    /// besides ARP and NDP requests.
     checks_ports: bool,
     node_state: Publisher,
+    /// When [`Self::diagnose`] is next due.
     diagnose_at: Instant,
     /// When the next snapshot is due; `None` if nothing changed.
     publish_at: Option<Instant>,
@@ -162,6 +175,7 @@ impl Source for ApiSource {
         let (event_sender, events) = mpsc::channel(EVENT_QUEUE_LENGTH);
         let objects = Objects::new(self.client.clone(), self.namespace, watch_metrics.clone());
         let sessions = Sessions::new(node.clone(), &ports, BgpMetrics::register(registry));
+        // No pods are known yet, which the election must not mistake for Services without pods.
         ports.pods.send_replace(Pods::default().outdated(true).into());
         let api = ApiLoop {
             node_rules: self.node_rules,
@@ -267,7 +281,9 @@ impl ApiLoop {
             return;
         }
         if is_about_pools {
-            self.ports.pooled.send_replace(self.index.pooled().into());
+            self.ports
+                .pool_addresses
+                .send_replace(self.index.pool_addresses().into());
             self.ports.gateways.send_replace(self.index.gateways());
         }
         self.publish_soon();
@@ -323,7 +339,8 @@ impl ApiLoop {
         self.publish_after = began + PUBLISH_INTERVAL.max(began.elapsed() * PUBLISH_SHARE);
     }
 
-    /// Checks the kernel if that is due, diagnoses BGP-only claims and updates the NodeState.
+    /// Does the periodic work: checks the node's health and kernel, writes why VIPs that use BGP are not
+    /// advertised, and updates the NodeState.
     fn diagnose(&mut self) {
         let now = Instant::now();
         self.diagnose_at = now + node_state::INTERVAL;
@@ -350,7 +367,7 @@ impl ApiLoop {
     }
 
     fn update_node_state(&mut self) {
-        let pooled = Arc::clone(&self.ports.pooled.borrow());
+        let pool_addresses = Arc::clone(&self.ports.pool_addresses.borrow());
         let nodes = self.index.nodes();
         let links = self.ports.interfaces.borrow().clone();
         let prefixes = match (nodes.get(self.node_state.node()), links) {
@@ -360,7 +377,7 @@ impl ApiLoop {
         let cluster = Cluster {
             nodes,
             patterns: self.index.interface_patterns(),
-            pooled: &pooled,
+            pool_addresses: &pool_addresses,
             prefixes,
             kernel: &self.kernel,
             bgp: &self.bgp.report(),

@@ -7,6 +7,12 @@
 //!
 //! The API thread starts a third thread once there is a BGP peer. If the protocol or the API thread ends
 //! unexpectedly, the process exits: a partly failed speaker that still answers is worse than a restart.
+//!
+//! The *source* supplies the VIPs and nodes: from the API server for Services, or from flags for the control plane
+//! VIP.
+//!
+//! On SIGTERM, `stopping` is requested. After the handover delay, `shutdown` makes the protocol thread hand its
+//! VIPs over. Then `finish` tells the source to complete its writes and end.
 
 use std::thread;
 use std::time::Duration;
@@ -111,8 +117,8 @@ pub(crate) fn run_source<S: Source>(
     let protocol_runtime = runtime()?;
     // Descriptors opened from here on register with this runtime.
     let _context = protocol_runtime.enter();
-    let shutdown = shutdown::on_signals().context("installing signal handlers")?;
-    protocol_runtime.block_on(start(prepared, shutdown)?)
+    let stopping = shutdown::on_signals().context("installing signal handlers")?;
+    protocol_runtime.block_on(start(prepared, stopping)?)
 }
 
 fn prepare<S: Source>(
@@ -200,13 +206,13 @@ fn start<S: Source>(
     let handover_delay = watch::Sender::new(S::ROLE.handover_delay());
     let frames = Frames::listen_as(ether_type, &sockets).context("binding the Ethernet gossip socket")?;
     let (key_sender, keys) = watch::channel(keys);
-    let health_sender = watch::Sender::new(false);
+    let is_unhealthy = watch::Sender::new(false);
     let (finish, finish_requested) = shutdown::channel();
     let parts = Parts {
         bound,
         keys,
         state_file,
-        is_unhealthy: health_sender.clone(),
+        is_unhealthy: is_unhealthy.clone(),
         sockets,
         admin,
         metrics,
@@ -242,10 +248,10 @@ fn start<S: Source>(
             async move { match key_file.follow(key_sender).await {} },
         );
         if let Some(url) = settings.proxy_health_url {
-            let mut health = health_sender.subscribe();
+            let mut health = is_unhealthy.subscribe();
             supervisor.spawn(
                 "proxy health",
-                async move { match url.follow(health_sender).await {} },
+                async move { match url.follow(is_unhealthy).await {} },
             );
             // Wait for the first result. A node that has just booted would otherwise count as healthy, and could
             // take VIPs that it cannot serve.

@@ -14,6 +14,9 @@
 //! For example, a new BGPPeer selects this node. The next snapshot lists it, so [`run`] starts a task, which
 //! connects to the router and sends a route for each VIP. When a Service with policy Local loses its last pod here,
 //! a later snapshot makes the task withdraw that route.
+//!
+//! A *peer* in this module is a router. A *snapshot* is the BGP configuration and the cluster state at one moment,
+//! and its *targets* are the peers that select this node.
 
 mod bfd;
 mod cluster;
@@ -85,6 +88,7 @@ async fn run(mut inputs: Inputs, statuses: watch::Sender<Statuses>, metrics: Bgp
     let mut running = BTreeSet::new();
     let mut status_changes = statuses.subscribe();
     while !stopping.is_requested() {
+        // Summarize the sessions for the protocol thread, which tells the other speakers.
         inputs.publish_routing(&statuses.borrow().clone());
         let names: Vec<_> = inputs
             .snapshot
@@ -108,7 +112,7 @@ async fn run(mut inputs: Inputs, statuses: watch::Sender<Statuses>, metrics: Bgp
         tokio::select! {
             () = stopping.requested() => {}
             () = latest::changed(&mut inputs.snapshot) => {}
-            () = latest::changed(&mut inputs.protection) => {}
+            () = latest::changed(&mut inputs.steered_services) => {}
             () = latest::changed(&mut status_changes) => {}
             Some(ended) = tasks.join_next() => {
                 // No task is aborted, so an error is a panic.

@@ -46,7 +46,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 pub use self::args::Args;
-use self::policy::{Ballot, Policy};
+use self::policy::{ElectionInput, Policy};
 use self::readyz::{Checker, Outcome};
 use self::status::{Faults, Status};
 use self::vip::Vip;
@@ -85,6 +85,7 @@ struct ControlPlane {
 /// The event loop, which runs on the API thread.
 struct Driver {
     args: Args,
+    /// The channels to and from the protocol thread, which runs the election.
     ports: SourcePorts,
     members: watch::Receiver<Members>,
     vips: BTreeMap<IpAddr, Vip>,
@@ -99,7 +100,7 @@ struct Driver {
     /// The last sender of gossip with another key, and when to forget it.
     key_mismatch: Option<(IpAddr, Time)>,
     /// The last input that was sent to the election.
-    published: Option<Ballot>,
+    published: Option<ElectionInput>,
 }
 
 impl ControlPlane {
@@ -172,6 +173,7 @@ impl Driver {
         }
     }
 
+    /// Handles the result of a poll of `/readyz`.
     fn on_outcome(&mut self, outcome: Outcome) {
         if let Some(server) = outcome.server {
             self.vips.values_mut().for_each(|vip| vip.set_server(&server));
@@ -181,6 +183,7 @@ impl Driver {
         self.status.set_last_error(outcome.error);
     }
 
+    /// Takes the address conflicts from the election's status of each VIP. There is no claim to write the rest to.
     fn on_reports(&mut self, reports: Reports) {
         for (address, desired) in reports {
             if let Some(vip) = self.vips.get_mut(&address) {
@@ -189,6 +192,7 @@ impl Driver {
         }
     }
 
+    /// Learns the peers that gossip has found, and the senders whose key differs.
     fn on_observations(&mut self, observations: Observations) {
         let Observations { sample, rejected, .. } = observations;
         self.policy
@@ -206,7 +210,7 @@ impl Driver {
         let plan = Arc::clone(&self.ports.plan.borrow());
         let mut faults = self.update_links();
         let members = self.members.borrow_and_update().clone();
-        let mut locals = BTreeMap::new();
+        let mut observed = BTreeMap::new();
         for (address, vip) in &mut self.vips {
             // A planned announcement counts only once the announcer answers for it.
             let announcement = if answering.contains_key(address) {
@@ -214,9 +218,10 @@ impl Driver {
             } else {
                 None
             };
-            locals.insert(*address, vip.observe(now, &self.args, announcement));
+            observed.insert(*address, vip.observe(now, &self.args, announcement));
         }
-        let handlings = self.policy.update(now, &members, locals);
+        // The policy turns what this node observes about each VIP into how its packets are treated.
+        let handlings = self.policy.update(now, &members, observed);
         for (vip, handling) in self.vips.values_mut().zip(handlings.values()) {
             faults.extend(vip.deliver(self.args.ports(), handling));
         }
@@ -269,12 +274,13 @@ impl Driver {
         } else {
             self.delivery.ready();
         }
-        let ballot = self.policy.ballot(now, !has_failed);
-        if self.published.as_ref() != Some(&ballot) {
-            self.published = Some(ballot.clone());
-            self.ports.stances.send_replace(ballot.stances);
+        let has_rules = !has_failed;
+        let election_input = self.policy.election_input(now, has_rules);
+        if self.published.as_ref() != Some(&election_input) {
+            self.published = Some(election_input.clone());
+            self.ports.stances.send_replace(election_input.stances);
             self.ports.cluster.put(ApiState {
-                facts: ballot.cluster,
+                facts: election_input.cluster,
                 named_owners: BTreeMap::new(),
             });
         }

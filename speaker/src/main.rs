@@ -13,6 +13,7 @@ use ferrolb_speaker::{app, control_plane};
 #[global_allocator]
 static HEAP: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;
 
+/// Runs the init container, in which a new pod waits for its turn in a rolling upgrade.
 #[tokio::main(flavor = "current_thread")]
 async fn await_turn() -> anyhow::Result<()> {
     rollout::await_turn(env::args_os().skip(1)).await

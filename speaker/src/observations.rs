@@ -2,6 +2,9 @@
 //! reads it and publishes it in the NodeState.
 //!
 //! Every collection is bounded, so a source may leave the observations unread.
+//!
+//! The protocol thread runs gossip and the election. A *wait* is a reason why the election delays a VIP's move. In
+//! the *address check*, speakers test each other's VIPs with ARP, NDP and TCP SYNs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -75,8 +78,8 @@ pub(crate) fn reported_checks(speaker: &Speaker) -> Vec<AddressCheck> {
         .collect()
 }
 
-/// The waits that this speaker reports, those with a deadline first. All peers wait for an absent owner, but only one
-/// reports that.
+/// The waits that this speaker reports, those with a deadline first. A speaker reports those of its own VIPs. Every
+/// peer waits for an absent owner, so one designated speaker, the reporter, lists the other waits too.
 pub(crate) fn reported_waits(ownership: &Ownership) -> Vec<(IpAddr, Wait)> {
     let is_reporter = ownership.is_reporter();
     let announced = &ownership.plan().announcements;

@@ -15,6 +15,9 @@
 //!
 //! A *boot* is one instance of the state machine, with an ID that supersedes this node's earlier ones. A new boot
 //! starts when the gossip address changes, or when peers know a higher ID for this node.
+//!
+//! The *source* supplies the cluster state from another thread, usually from the API server. The *plan* lists the
+//! VIPs for which the *announcer* should answer ARP and NDP. *Reports* are the status that each claim should have.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -77,6 +80,7 @@ const BOOT_ENTROPY_BITS: u32 = 20;
 /// shares with the source.
 pub(crate) struct Ports {
     pub(crate) keys: watch::Receiver<Keys>,
+    /// The failover profile.
     pub(crate) detection: Detection,
     pub(crate) role: Role,
     pub(crate) watchdog: Watchdog,
@@ -87,16 +91,22 @@ pub(crate) struct Ports {
     pub(crate) interfaces: InterfacesWatch,
     pub(crate) plan: watch::Sender<Arc<Plan>>,
     pub(crate) answering: watch::Receiver<Answering>,
+    /// The interfaces on which the announcer has no working sockets.
     pub(crate) unserved: watch::Receiver<Unserved>,
+    /// The other hosts that the announcer has seen using or resolving a VIP.
     pub(crate) observed_hosts: Mailbox<ObservedHosts>,
     pub(crate) handovers: RecentHandovers,
     pub(crate) is_proxy_unhealthy: watch::Receiver<bool>,
+    /// Probes whether a silent peer's kernel still answers ARP or NDP.
     pub(crate) kernel_probes: KernelProbes,
+    /// The socket for testing peers' VIPs; `None` if the address check is off or unavailable.
     pub(crate) check_socket: Option<CheckSocket>,
-    pub(crate) protection: watch::Receiver<Arc<Protection>>,
+    pub(crate) steered_services: watch::Receiver<Arc<Protection>>,
+    /// Whether this node would keep, yield or refuse each control plane VIP.
     pub(crate) stances: watch::Receiver<Stances>,
     pub(crate) gateways: watch::Receiver<Gateways>,
     pub(crate) pods: watch::Receiver<Arc<Pods>>,
+    /// The state of the BGP sessions, if there are any.
     pub(crate) routing: watch::Receiver<Option<Routing>>,
     pub(crate) last_pause: watch::Sender<Option<Timestamp>>,
     pub(crate) route_metric: watch::Sender<Option<u32>>,
@@ -105,8 +115,10 @@ pub(crate) struct Ports {
     pub(crate) members: watch::Sender<Members>,
     pub(crate) silent_peers: watch::Sender<SilentPeers>,
     pub(crate) state_requests: mpsc::Receiver<Ask>,
+    /// The readiness conditions.
     pub(crate) guards: ProtocolGuards,
     pub(crate) metrics: ProtocolMetrics,
+    /// Requested when the handover should begin.
     pub(crate) shutdown: Shutdown,
 }
 

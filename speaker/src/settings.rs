@@ -13,6 +13,7 @@ use crate::proxy_health::ProxyHealthUrl;
 
 pub(crate) struct Settings {
     pub(crate) node: NodeName,
+    /// The failover profile.
     pub(crate) detection: Detection,
     pub(crate) gossip_bind: SocketAddr,
     pub(crate) gossip_advertise: Option<Peer>,
@@ -25,8 +26,10 @@ pub(crate) struct Settings {
     pub(crate) proxy_health_url: Option<ProxyHealthUrl>,
     pub(crate) admin_bind: SocketAddr,
     pub(crate) metrics_bind: Option<SocketAddr>,
+    /// The rate limit and refresh interval of gratuitous ARP and unsolicited NA packets.
     pub(crate) pacing: Pacing,
     pub(crate) answers_pings: bool,
+    /// Whether speakers test each other's VIPs with ARP, NDP and TCP SYNs.
     pub(crate) checks_addresses: bool,
     pub(crate) max_interfaces: usize,
 }

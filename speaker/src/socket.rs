@@ -7,6 +7,9 @@
 //! BPF filters select frames in the kernel, and `ferrolb_core::responder` interprets them.
 //!
 //! There is no XDP responder, because attaching one to a new interface needs a capability that the speaker drops.
+//!
+//! For example, to answer ARP on eth0, a task calls [`SocketPool::take`] with [`Listen::Arp`]. It then sets the
+//! socket's filter to its VIPs with [`PacketSocket::hear_of`]. The addresses in a filter are its [`Subjects`].
 
 use std::io;
 use std::sync::Arc;
@@ -201,7 +204,7 @@ impl SocketPool {
     }
 
     /// Binds a socket to an interface, or to [`EVERY_INTERFACE`]. Except for DHCP and gossip, it receives nothing
-    /// before [`PacketSocket::hear_of`]. Must be called within a runtime.
+    /// until [`PacketSocket::hear_of`] sets its address filter. Must be called within a runtime.
     pub fn take(&self, listen: Listen, index: IfIndex) -> Result<PacketSocket, TakeError> {
         self.take_as(listen.ether_type(), listen, index)
     }
@@ -223,8 +226,11 @@ impl SocketPool {
         }
     }
 
-    /// A socket for the answers to the address check. It sends and receives outside traffic control, where an eBPF proxy
-    /// would translate the SYNs on this node, or drop answers to connections that it does not know.
+    /// A socket for the address check, in which speakers test each other's VIPs. `tag` marks the sequence numbers
+    /// of the check's SYNs.
+    ///
+    /// The socket bypasses traffic control (tc). An eBPF proxy there would translate the SYNs on this node, or drop
+    /// answers to connections that it does not know.
     pub(crate) fn take_for_check(&self, tag: u16) -> Result<PacketSocket, TakeError> {
         // `Listen::Arp` only provides an initial filter that drops everything.
         let taken = self.take_as(libc::ETH_P_ALL as u16, Listen::Arp, EVERY_INTERFACE)?;

@@ -2,6 +2,10 @@
 //!
 //! A [`Source`] supplies the VIPs and nodes, and is told the results of the election. [`crate::api`] implements it with
 //! the API server, and [`crate::control_plane`] with flags. No other part of the speaker needs API credentials.
+//!
+//! The protocol thread runs gossip and the election. For example, the source puts a snapshot with a new claim into
+//! [`SourcePorts::cluster`]. If this node becomes the owner, the source gets the claim's new status from
+//! [`SourcePorts::reports`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -93,15 +97,19 @@ pub(crate) struct SourcePorts {
     /// The gateways of each pool. Takes effect with the next snapshot.
     pub(crate) gateways: watch::Sender<Gateways>,
     /// The addresses of all pools, for detecting overlap with a DHCP range.
-    pub(crate) pooled: watch::Sender<Arc<AddressSet>>,
+    pub(crate) pool_addresses: watch::Sender<Arc<AddressSet>>,
     /// The desired status of claims. A source that stores no status can leave it unread.
     pub(crate) reports: Mailbox<Reports>,
+    /// What the protocol thread has seen of this node's peers, links and faults.
     pub(crate) observations: Mailbox<Observations>,
+    /// Requests for the source's part of `/debug/state`.
     pub(crate) state_requests: mpsc::Receiver<Ask>,
     pub(crate) interfaces: InterfacesWatch,
     /// One idle socket for router discovery.
     pub(crate) router_socket: SocketPool,
+    /// The VIPs that the election wants this node to announce.
     pub(crate) plan: watch::Receiver<Arc<Plan>>,
+    /// The VIPs for which this node actually answers ARP or NDP.
     pub(crate) answering: watch::Receiver<Answering>,
     /// The gossip group. The protocol thread updates it only while it has a receiver.
     pub(crate) members: watch::Sender<Members>,
@@ -112,7 +120,7 @@ pub(crate) struct SourcePorts {
     /// Set while the node cannot serve its VIPs, so that other nodes are preferred.
     pub(crate) is_unhealthy: watch::Sender<bool>,
     /// The Services that the datapath steers.
-    pub(crate) protection: watch::Sender<Arc<Protection>>,
+    pub(crate) steered_services: watch::Sender<Arc<Protection>>,
     /// The state of the BGP sessions, if there are any.
     pub(crate) routing: watch::Sender<Option<Routing>>,
     /// When this node last paused, as a frozen VM does. The protocol thread sets it when peers report a pause, and
@@ -132,7 +140,7 @@ pub(crate) struct SourcePorts {
 pub struct ApiState {
     /// The state, without local interfaces.
     pub facts: ClusterState,
-    /// The owner in each claim's status, including claims without holders.
+    /// The owner in each claim's status, including the claims that no Service uses any more.
     pub named_owners: BTreeMap<IpAddr, NamedOwner>,
 }
 
@@ -141,7 +149,8 @@ pub struct ApiState {
 pub(crate) struct Members {
     /// The running speakers, and whether each node is healthy. Empty until this speaker has synced.
     pub(crate) speakers: Speakers,
-    /// `speakers`, plus the speakers that have only just gone. They keep excluded and drained nodes out of service.
+    /// `speakers`, plus those that have only just gone. An excluded or drained node advertises a VIP only if none
+    /// of these can, so a peer's brief restart does not put it back in service.
     pub(crate) substitutes: Speakers,
     /// The interfaces of all live peers, including those that are starting.
     pub(crate) interfaces: BTreeMap<NodeName, Vec<Interface>>,
@@ -149,7 +158,7 @@ pub(crate) struct Members {
     pub(crate) owners: BTreeSet<(NodeName, IpAddr)>,
     /// The live peers that have stopped sending. Empty unless the role is [`Role::ControlPlane`].
     pub(crate) unresponsive: Vec<NodeName>,
-    /// This speaker writes the diagnoses of unowned VIPs.
+    /// This is the one speaker that writes to the claims why their VIPs have no owner.
     pub(crate) is_reporter: bool,
     /// The MED for BGP routes.
     pub(crate) metric: Option<u32>,
@@ -218,7 +227,7 @@ pub(crate) type Reports = BTreeMap<IpAddr, Option<Arc<Desired>>>;
 /// The status that this node wants to write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Desired {
-    /// The epoch of the ownership record. A stored status with a higher one is never overwritten.
+    /// A counter that rises with each change of owner. A stored status with a higher one is never overwritten.
     pub(crate) epoch: u64,
     /// This node, or `None` to clear the owner.
     pub(crate) owner: Option<Arc<Owner>>,

@@ -6,6 +6,10 @@
 //! still own them.
 //!
 //! A *turn* is one pass of the protocol driver's event loop.
+//!
+//! The *driver* runs gossip and the election, and the *announcer* answers ARP and NDP. For example, a VM freezes
+//! for 2 s, and a peer takes its VIP. On waking, the announcer finds the watchdog expired, and drops the queued
+//! requests. The driver's next turn suspends sending until the speaker has learned which VIPs it still owns.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,7 +24,8 @@ use ferrolb_runtime::clock;
 pub(crate) struct Watchdog {
     /// The time without a turn after which peers may have taken over.
     threshold: Duration,
-    /// The start of the last turn in nanoseconds of `CLOCK_BOOTTIME`; 0 while suspended.
+    /// The start of the last turn in nanoseconds of `CLOCK_BOOTTIME`. A suspension stores 0, which is so long ago
+    /// that the watchdog reads as expired.
     turn: Arc<AtomicU64>,
 }
 

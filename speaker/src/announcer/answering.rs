@@ -1,5 +1,8 @@
 //! Tracks the VIPs that are being answered. Logs `vip_announced` before the first frame of a VIP and
 //! `vip_withdrawn` after the last.
+//!
+//! The *plan* is the election's list of the VIPs that this node should announce. This table shows which of them the
+//! interfaces' tasks actually answer ARP or NDP for.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,7 +20,7 @@ pub type Answering = BTreeMap<IpAddr, Answered>;
 /// One VIP that is answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answered {
-    /// The epoch of this node's ownership record.
+    /// The epoch at which this node owns the VIP. Each change of owner raises it.
     pub epoch: u64,
     /// The answering interfaces; never empty.
     pub interfaces: SmallSet<IfIndex>,
@@ -54,7 +57,7 @@ impl AnsweringTable {
 
 impl TableHandle {
     /// Adds VIPs to this interface. Call it before the responder can answer for them.
-    pub(super) fn begin(&self, plan: &Plan, vips: impl IntoIterator<Item = IpAddr>) {
+    pub(super) fn mark_announced(&self, plan: &Plan, vips: impl IntoIterator<Item = IpAddr>) {
         self.table.answering.send_if_modified(|answering| {
             let mut has_changed = false;
             for vip in vips {
@@ -82,7 +85,7 @@ impl TableHandle {
 
     /// Removes the VIPs that fail `is_kept` from this interface. Call it after the responder has stopped answering
     /// for them.
-    pub(super) fn end_all_but(&self, plan: &Plan, is_kept: impl Fn(&IpAddr) -> bool) {
+    pub(super) fn withdraw_all_but(&self, plan: &Plan, is_kept: impl Fn(&IpAddr) -> bool) {
         self.table.answering.send_if_modified(|answering| {
             let mut has_changed = false;
             answering.retain(|vip, answered| {
@@ -105,12 +108,13 @@ impl TableHandle {
 impl Drop for TableHandle {
     fn drop(&mut self) {
         let plan = self.plan.borrow().clone();
-        self.end_all_but(&plan, |_| false);
+        self.withdraw_all_but(&plan, |_| false);
     }
 }
 
 /// The reason code for withdrawing a VIP.
 fn withdrawal_reason(plan: &Plan, vip: &IpAddr) -> &'static str {
+    // `silenced` has the election's reason for each VIP that this node stopped announcing.
     match plan.silenced.get(vip) {
         Some(withheld) => withheld.as_str(),
         // The VIP is still planned, so its interface must have gone.

@@ -2,6 +2,10 @@
 //!
 //! A [`ForeignClaim`] is an ARP or NDP frame in which another host uses one of this node's VIPs. It is either
 //! unsolicited, or the reply to a probe (`is_answer`). An unsolicited frame makes this node probe its sender.
+//!
+//! For example, a printer sends gratuitous ARP for a VIP. That frame is logged and reported, and the printer is
+//! probed. Its reply is reported too, and confirms the conflict. While the printer keeps sending, it is reported
+//! once a second and logged every 10 s.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -143,7 +147,7 @@ impl ConflictReporter {
     }
 
     /// Reports that a probe finished, or that a competing owner stopped replying.
-    pub(super) fn report_vacant(&self, interface: &Interface, vip: IpAddr) {
+    pub(super) fn report_probe_end(&self, interface: &Interface, vip: IpAddr) {
         self.observed_hosts.merge(|observed_hosts| {
             let seen = observed_hosts.entry((vip, interface.index)).or_default();
             seen.is_over = true;
@@ -170,6 +174,7 @@ impl ConflictReporter {
         };
         let is_logged = hosts.get(&claim.mac).is_some_and(|host| host.is_logged);
         let should_warn = !is_handover && !is_logged;
+        // A warning starts a new interval, even if an unlogged frame of a handover has already started one.
         if should_warn {
             hosts.insert(claim.mac, new_interval);
         }

@@ -1,4 +1,11 @@
 //! The event loop of one interface, which restarts with backoff when a socket fails.
+//!
+//! The task applies the *plan*, which is the election's list of VIPs to announce, and answers ARP and NDP requests.
+//! The [`Responder`] decides which frames to send and when. [`Installed`] combines it with the interface's sockets,
+//! and lasts until one of them fails.
+//!
+//! For example, eth0 is set down and up again, which makes its sockets fail. The task drops `Installed`, waits 50
+//! ms, takes new sockets and announces the VIPs again. If eth0 stays down for another second, the task ends.
 
 use std::io;
 use std::sync::Arc;
@@ -192,6 +199,7 @@ impl InterfaceTask {
         Ok(installed)
     }
 
+    /// Applies the latest plan and interface list.
     fn converge(&mut self, installed: &mut Installed<'_>) -> Result<(), Stop> {
         let plan = Arc::clone(&self.shared.plan.borrow_and_update());
         let interfaces = self.shared.interfaces.borrow_and_update().clone();

@@ -5,6 +5,8 @@
 //! A claim with traffic policy Local needs endpoints for its election. Until the EndpointSlices are listed, such a
 //! claim is left out of the state if it is new, so that it blocks no other claim. If it was in the last snapshot,
 //! it stays in without endpoints, which does not move its VIP.
+//!
+//! Each `ClusterState` that is built is a *snapshot*, and replaces the election's previous one.
 
 mod check_targets;
 mod pool_edits;
@@ -38,6 +40,7 @@ use self::pool_edits::{Entries, PoolEdits};
 pub(crate) use self::slices::{SliceView, slice_view};
 use super::status::Observed;
 
+/// The IPv6 addresses that are routed on the Internet.
 const GLOBAL_UNICAST: &str = "2000::/3";
 
 /// A watch event.
@@ -56,12 +59,14 @@ pub(crate) struct ClaimView {
     info: Option<(IpAddr, Arc<ClaimInfo>)>,
     /// The claim's stored status, for the status writer.
     observed: Arc<Observed>,
+    /// The TCP ports at which speakers test the VIP in the address check.
     ports: ClaimPorts,
 }
 
 /// The cached fields of a pool.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct PoolView {
+    /// The pool's `spec.layer2` entries, which select the announcing nodes and interfaces.
     layer2: Arc<Entries>,
     labels: Labels,
     /// The pool has the rebalance annotation.
@@ -239,6 +244,7 @@ impl ApiIndex {
                 Arc::make_mut(claim).detects_conflicts = false;
             }
         }
+        // Mark the claims whose address a pool records as a Node's own.
         for address in self.pools.iter().flat_map(|(_, pool)| &pool.node_addresses) {
             claims
                 .entry(*address)
@@ -284,6 +290,7 @@ impl ApiIndex {
             .pools
             .iter()
             .map(|(key, pool)| (key.name.as_str(), &pool.layer2));
+        // Keep announcing the VIPs whose pool was edited, until the controller has updated their claims.
         self.pool_edits.bridge(&mut state, &pools.collect());
         state
     }
@@ -299,7 +306,7 @@ impl ApiIndex {
     }
 
     /// The addresses of all pools, except the Nodes' own, which a DHCP server may lease.
-    pub(crate) fn pooled(&self) -> AddressSet {
+    pub(crate) fn pool_addresses(&self) -> AddressSet {
         let mut all = AddressSet::default();
         for (_, pool) in self.pools.iter() {
             all.extend(&pool.addresses);

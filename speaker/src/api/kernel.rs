@@ -12,7 +12,10 @@ use ferrolb_core::placement::interfaces::is_excluded;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 
-/// What the kernel's configuration showed at the last check, for the NodeState.
+/// What the kernel's configuration showed at the last check, for the NodeState object that describes this node.
+///
+/// [`Self::check`] sets the first two fields. The API thread's event loop fills in the others, from the modules
+/// `health` and `routing`.
 #[derive(Debug, Default)]
 pub(super) struct KernelView {
     /// The links that have VIPs for which the kernel answers.
@@ -25,7 +28,8 @@ pub(super) struct KernelView {
     pub(super) other_default_routes: Vec<String>,
     /// By IP family, the link whose default route the kernel uses, if another link has one too.
     pub(super) preferred_default_routes: BTreeMap<String, String>,
-    /// The subnets with a VIP to which replies from the Node's own addresses bypass the router.
+    /// The subnets with a VIP that have asymmetric routing: their hosts reach the Node's address through the
+    /// router, but the node replies directly on a second link.
     pub(super) direct_replies: Vec<String>,
 }
 
@@ -92,6 +96,7 @@ impl Links {
                 && !entry
                     .flags
                     .intersects(InterfaceFlags::IFF_LOOPBACK | InterfaceFlags::IFF_NOARP)
+                // Skip the interfaces of containers and tunnels.
                 && !is_excluded(&name);
             if is_lan && !links.lans.contains_key(&name) {
                 links.lans.insert(name.clone(), arp_ignore(&name));

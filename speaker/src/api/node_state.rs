@@ -12,6 +12,9 @@
 //! The speaker is the object's only writer, and copies the proxy's part from the proxy's Lease. The whole object is
 //! therefore current whenever the speaker's pod runs, and the proxy's part disappears when the datapath is
 //! disabled.
+//!
+//! The *proxy* is this node's `ferrolb-proxy`, which runs the datapath. *Observations* are what the gossip and
+//! election thread has seen of peers and links.
 
 mod collector;
 mod faults;
@@ -62,11 +65,15 @@ pub(super) struct Publisher {
     proxy_namespace: Option<String>,
     /// Whether the NodeState keeps the time of this node's last pause, such as a frozen VM, across restarts.
     stores_pauses: bool,
+    /// Whether the address check is on, in which speakers test each other's VIPs.
     checks_addresses: bool,
     collector: Collector,
+    /// The VIPs whose move the election is delaying, with their deadlines.
     waits: Waits,
+    /// The UID of this Node, for the NodeState's owner reference.
     node_uid: watch::Sender<Option<String>>,
     proxy: watch::Sender<ProxyReport>,
+    /// The object for the writer task to store; `None` while the state is incomplete.
     desired: watch::Sender<Option<Desired>>,
 }
 
@@ -79,6 +86,7 @@ impl Publisher {
         Self {
             node: args.node_name.to_string(),
             proxy_namespace: constants.settings.datapath.then(|| args.client.namespace.clone()),
+            // Past pauses matter only if the failover profile lets peers wait longer for a slow node.
             stores_pauses: detection.has_grace(),
             checks_addresses,
             collector: Collector::new(args.node_name.clone(), seeds, constants),
@@ -97,7 +105,8 @@ impl Publisher {
         self.checks_addresses
     }
 
-    /// Whether the address check may send SYNs through this node.
+    /// Whether the address check may send SYNs through this node. An older proxy would steer them like a client's,
+    /// and mistake the missing answers for a blocked path.
     pub(super) fn checks_ports(&self) -> bool {
         !self.proxy.borrow().steers_checks()
     }
@@ -126,7 +135,7 @@ impl Publisher {
             tokio::spawn(proxy::publish_steered_services(
                 self.proxy.subscribe(),
                 ports.is_unhealthy.subscribe(),
-                ports.protection.clone(),
+                ports.steered_services.clone(),
             ));
         }
     }

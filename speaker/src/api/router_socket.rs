@@ -15,7 +15,7 @@ use super::index::ApiIndex;
 use crate::router_discovery::{Prefixes, RouterDiscovery};
 use crate::socket::{OnFailure, PacketSocket, SocketPool};
 
-/// Maximum frames read per turn, so that a flood cannot starve the watches.
+/// Maximum frames read per call, so that a flood cannot starve the watches.
 const MAX_FRAMES: usize = 64;
 
 /// Room for a jumbo frame.

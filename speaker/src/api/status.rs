@@ -5,6 +5,9 @@
 //!
 //! A *diagnosis* is the `Announced` condition, which says why no node announces the address. Both the controller
 //! and a speaker may write it.
+//!
+//! The *epoch* is a counter that rises with each change of owner. For example, n2 takes a VIP over at epoch 8 and
+//! patches a status that names n1 at epoch 7. If n1 still wants to write epoch 7, it gets no patch.
 
 use std::sync::Arc;
 
@@ -112,6 +115,7 @@ impl Desired {
     /// A report that no node can announce the address.
     pub(crate) fn unannounced(diagnosis: Arc<Condition>) -> Self {
         Self {
+            // `patch` ignores every other field when there is a diagnosis, so these are placeholders.
             epoch: 0,
             owner: None,
             since: Timestamp::UNIX_EPOCH,
@@ -196,7 +200,8 @@ fn diagnosis_patch(diagnosis: &Condition, observed: &Observed) -> Option<Value> 
     let is_current = observed.diagnosis.as_ref().is_some_and(|stored| {
         stored.says_same(diagnosis) || (is_from_speaker(stored) && stored.since >= diagnosis.since)
     });
-    // An address in use gets no owner, so a diagnosis from a briefly isolated node would never be removed.
+    // Write no diagnosis while another host uses the address. A diagnosis is removed by the next owner's patch, and
+    // such an address gets no owner, so one from a briefly isolated node would stay forever.
     let is_in_use = observed
         .conflict
         .as_ref()

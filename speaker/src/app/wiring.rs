@@ -1,4 +1,14 @@
 //! Connects the components: channels, readiness, metrics and admin routes.
+//!
+//! There are three components:
+//! - The *source* supplies the cluster state, and stores the election's results. It runs on the API thread, and
+//!   uses the API server or, for the control plane VIP, only flags.
+//! - The *protocol* task runs gossip and the election. Its output is the *plan*, the list of VIPs to announce.
+//! - The *announcer* answers ARP and NDP according to the plan.
+//!
+//! A component's *ports* are its ends of the channels. For example, a new claim goes from the source through
+//! `cluster` to the election. If this node wins, `plan` takes the VIP to the announcer, and `reports` takes the
+//! claim's new status back to the source.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -43,17 +53,20 @@ pub(super) struct Parts {
     pub(super) bound: SocketAddr,
     pub(super) keys: watch::Receiver<Keys>,
     pub(super) state_file: StateFile,
+    /// Set while the health check of the node's service proxy fails.
     pub(super) is_unhealthy: watch::Sender<bool>,
     pub(super) sockets: SocketPool,
     pub(super) admin: TcpListener,
     pub(super) metrics: Option<TcpListener>,
     pub(super) timer: Timer,
-    /// Requested by a signal. `shutdown` follows after `handover_delay`.
+    /// The first stage of a shutdown, requested by a signal. The source prepares for the handover, for example by
+    /// closing its BGP sessions.
     pub(super) stopping: Shutdown,
+    /// The time from the first stage to the second. The source may change it.
     pub(super) handover_delay: watch::Sender<Duration>,
-    /// Starts the handover.
+    /// The second stage: the protocol task hands its VIPs over, and leaves the gossip group.
     pub(super) shutdown: Shutdown,
-    /// Stops the source.
+    /// The third stage, after the protocol task has ended: the source completes its writes and ends.
     pub(super) finish: Shutdown,
 }
 
@@ -61,6 +74,7 @@ pub(super) struct Parts {
 pub(super) struct Components {
     pub(super) protocol: protocol::Ports,
     pub(super) announcer: Announcer,
+    /// Where the netlink task publishes the node's interfaces.
     pub(super) interfaces: watch::Sender<Option<Arc<Interfaces>>>,
     pub(super) api: ApiTask,
 }
@@ -75,14 +89,19 @@ pub(super) struct ApiTask {
 pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -> Components {
     let cluster = Mailbox::new();
     let reports = Mailbox::new();
+    // This node's peers, links and faults, which the source publishes.
     let observations = Mailbox::new();
-    let pooled = watch::Sender::default();
+    // The addresses of all pools, so that the announcer can notice a DHCP server leasing one.
+    let pools = watch::Sender::default();
     let (interfaces, interfaces_watch) = watch::channel(None);
     let plan = watch::Sender::default();
+    // Silences the announcer if the protocol task stalls, because peers may then have taken over.
     let watchdog = Watchdog::new(settings.detection);
+    // Three users take their sockets before the announcer gets the rest: the ARP and NDP probes of silent peers,
+    // the check of peers' VIPs, and IPv6 router discovery.
     let kernel_probes = KernelProbes::new(&parts.sockets);
     let check_socket = open_check_socket(settings, &parts.sockets);
-    let watches = announcer_watches(&plan, &interfaces, &pooled, check_socket.as_ref(), &observations);
+    let watches = announcer_watches(&plan, &interfaces, &pools, check_socket.as_ref(), &observations);
     let router_socket = parts.sockets.reserve_one();
     let announcer = Announcer::new(
         announcer_settings(settings),
@@ -96,17 +115,22 @@ pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -
     let prefixed_registry = role_registry(&mut registry, S::ROLE, &announcer);
     let is_proxy_unhealthy = parts.is_unhealthy.subscribe();
     let (ask_api, api_asks) = mpsc::channel(STATE_REQUESTS);
+    // From the protocol task to the source: the live peers, and those that timed out.
     let members = watch::Sender::default();
     let silent_peers = watch::Sender::default();
-    let (protection, protection_watch) = watch::channel(Arc::default());
+    // From the source to the protocol task. `routing` is the state of the BGP sessions, and `stances` says whether
+    // this node would keep, yield or refuse each control plane VIP.
+    let (steered_services, steered_services_watch) = watch::channel(Arc::default());
     let (routing, routing_watch) = watch::channel(None);
     let (stances, stances_watch) = watch::channel(Default::default());
     let (gateways, gateways_watch) = watch::channel(Default::default());
     let (pods, pods_watch) = watch::channel(Arc::default());
+    // Both sides write these two, which the source stores across restarts: when the node last froze, and its BGP
+    // MED.
     let last_pause = watch::Sender::default();
     let route_metric = watch::Sender::default();
     let ports = SourcePorts {
-        protection,
+        steered_services,
         routing,
         stances,
         gateways,
@@ -114,7 +138,7 @@ pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -
         last_pause: last_pause.clone(),
         route_metric: route_metric.clone(),
         cluster: cluster.clone(),
-        pooled,
+        pool_addresses: pools,
         reports: reports.clone(),
         observations: observations.clone(),
         state_requests: api_asks,
@@ -150,7 +174,7 @@ pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -
         is_proxy_unhealthy,
         kernel_probes,
         check_socket,
-        protection: protection_watch,
+        steered_services: steered_services_watch,
         routing: routing_watch,
         stances: stances_watch,
         gateways: gateways_watch,
@@ -167,7 +191,7 @@ pub(super) fn connect<S: Source>(settings: &Settings, parts: Parts, source: S) -
         shutdown: parts.shutdown,
     };
 
-    let state = state_source(settings, ask_protocol, ask_api);
+    let state = debug_state_handler(settings, ask_protocol, ask_api);
     let servers = http_servers(parts.admin, parts.metrics, readiness, registry, state);
     Components {
         protocol,
@@ -198,14 +222,14 @@ fn open_check_socket(settings: &Settings, sockets: &SocketPool) -> Option<CheckS
 fn announcer_watches(
     plan: &watch::Sender<Arc<Plan>>,
     interfaces: &watch::Sender<Option<Arc<Interfaces>>>,
-    pooled: &watch::Sender<Arc<AddressSet>>,
+    pool_addresses: &watch::Sender<Arc<AddressSet>>,
     check_socket: Option<&CheckSocket>,
     observations: &Mailbox<Observations>,
 ) -> Watches {
     Watches {
         plan: plan.subscribe(),
         interfaces: interfaces.subscribe(),
-        pooled: pooled.subscribe(),
+        pool_addresses: pool_addresses.subscribe(),
         dhcp: check_socket.map(CheckSocket::dhcp),
         observations: observations.clone(),
     }
@@ -256,7 +280,11 @@ fn http_servers(
 }
 
 /// Builds `/debug/state` from the replies of both threads.
-fn state_source(settings: &Settings, protocol: mpsc::Sender<Ask>, api: mpsc::Sender<Ask>) -> StateSource {
+fn debug_state_handler(
+    settings: &Settings,
+    protocol: mpsc::Sender<Ask>,
+    api: mpsc::Sender<Ask>,
+) -> StateSource {
     let node = settings.node.clone();
     Arc::new(move || {
         let node = node.clone();

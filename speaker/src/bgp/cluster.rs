@@ -11,6 +11,9 @@
 //!   layer 2 VIP, so that the routes through it fail over by ARP or NDP.
 //! - A *diagnosis* is a claim's `Announced` condition, which says why no node serves the VIP. One speaker, the
 //!   *reporter*, writes the diagnoses of all claims.
+//!
+//! For example, 192.0.2.10 is BGP-only, and a BGPPeer has the floating next hop 10.0.0.200. [`Bgp::apply`] gives
+//! the BGP thread both addresses, and leaves only 10.0.0.200 to the election.
 
 mod objects;
 mod pools;
@@ -125,6 +128,8 @@ impl Bgp {
         } else {
             cluster.clone()
         };
+        // Mark new endpoints as fresh for a while, so that the routes prefer nodes whose proxy has had time to
+        // install its rules. A Service that has only fresh endpoints does not wait.
         self.fresh
             .observe(&routed, Instant::now() + Timing::default().proxy);
         self.fresh.expire_without_alternative();
@@ -155,7 +160,7 @@ impl Bgp {
         Some(config)
     }
 
-    /// Whether only BGP advertises a VIP, so that it needs no owner.
+    /// Whether only BGP advertises a VIP, so that it needs no owner. The claim's `holders` are its Services.
     pub(crate) fn is_bgp_only(&self, claim: &ClaimInfo) -> bool {
         let has_layer2 = self.pools.has_layer2(&claim.pool)
             && claim
@@ -167,10 +172,11 @@ impl Bgp {
 
     /// The condition that each BGP-only claim should have, or `None` to remove one that a speaker wrote.
     ///
-    /// Empty unless this speaker is the reporter. If another speaker removed the layer 2 diagnoses, a reporter of
-    /// an older release would keep restoring them.
+    /// Empty unless this speaker is the reporter, even for removals. During an upgrade, the reporter may run an
+    /// older release, which writes layer 2 diagnoses for these claims and would restore each one that is removed.
     ///
-    /// `with_speaker_conditions` lists the matching claims that have no owner and a condition that a speaker wrote.
+    /// `with_speaker_conditions` takes a filter, and lists the matching claims that have no owner and a condition
+    /// that a speaker wrote.
     pub(crate) fn conditions(
         &mut self,
         with_speaker_conditions: impl FnOnce(&dyn Fn(&ClaimInfo) -> bool) -> BTreeSet<IpAddr>,
@@ -183,6 +189,7 @@ impl Bgp {
         let Some(speakers) = self.sessions.speakers_if_reporter() else {
             return BTreeMap::new();
         };
+        // Start with a removal for every stored condition. `amend` overrides it where the VIP still has no route.
         let outdated = with_speaker_conditions(&|claim| self.is_bgp_only(claim));
         let mut conditions = outdated.into_iter().map(|vip| (vip, None)).collect();
         let snapshot = Arc::clone(&self.sessions.snapshots().borrow());

@@ -1,4 +1,8 @@
 //! Runs a [`Session`] on one TCP connection, and keeps its routes current.
+//!
+//! The session is the BGP state machine, without I/O. For example, when a VIP is added, [`Inputs`] wakes the loop
+//! and computes a new *plan*, the complete set of routes for this router. The session turns the difference into an
+//! UPDATE, which is written when the socket has room.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
@@ -48,6 +52,7 @@ pub(super) struct Connection<'a> {
     /// The accompanying BFD session.
     detector: Detector<'a>,
     inputs: &'a mut Inputs,
+    /// Publishes the session's status, metrics and log events.
     reporter: &'a mut Reporter,
     next_hops: NextHops,
     /// The families whose routes are left out for lack of a next hop.
@@ -119,6 +124,7 @@ impl<'a> Connection<'a> {
         // The session is over whether or not the router gets these bytes.
         let _unsent = timeout(FLUSH_TIMEOUT, self.flush()).await;
         if was_up && self.inputs.stopping.is_requested() {
+            // Ask the router to keep BFD up during the restart, so that it keeps the routes.
             self.detector.suspend().await;
             sleep(LINGER).await;
         } else {
@@ -210,6 +216,7 @@ impl<'a> Connection<'a> {
             if !self.inputs.stopping.is_requested() {
                 return Some(Close::Deconfigured);
             }
+            // The speaker is stopping. Leave the router routes to use as a last resort during the restart.
             let plan = self.inputs.final_plan(&self.target.peer, self.local);
             self.session.set_routes(plan.routes.into());
             return Some(Close::Restart);
@@ -217,6 +224,7 @@ impl<'a> Connection<'a> {
         if Settings::new(&peer, self.router_id) != Settings::new(&self.target.peer, self.router_id) {
             return Some(Close::Reconfigured);
         }
+        // A changed password needs a new connection. A missing one does not, because the socket still has it.
         self.missing_key = match credentials {
             Credentials::Known(_) if credentials != self.target.credentials => {
                 return Some(Close::Reconfigured);

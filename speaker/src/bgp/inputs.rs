@@ -57,11 +57,13 @@ pub(crate) enum Credentials {
 pub(crate) struct Inputs {
     pub(crate) node: NodeName,
     pub(crate) snapshot: watch::Receiver<Arc<Snapshot>>,
+    /// The running speakers, as known from gossip.
     pub(crate) members: watch::Receiver<Members>,
     pub(crate) interfaces: InterfacesWatch,
+    /// The addresses for which this node answers ARP or NDP.
     pub(crate) answering: watch::Receiver<Answering>,
     /// The Services that the datapath steers.
-    pub(crate) protection: watch::Receiver<Arc<Protection>>,
+    pub(crate) steered_services: watch::Receiver<Arc<Protection>>,
     /// A summary of the sessions for the protocol thread, which gossips it to the other speakers.
     pub(crate) routing: watch::Sender<Option<Routing>>,
     pub(crate) stopping: Shutdown,
@@ -107,7 +109,7 @@ impl Inputs {
     }
 
     /// Waits until the peer or its password changes, the peer is gone, or the speaker stops.
-    pub(super) async fn retargeted(&mut self, target: &Target) {
+    pub(super) async fn target_changed(&mut self, target: &Target) {
         while self.target(&target.peer.name).as_ref() == Some(target) {
             self.changed().await;
         }
@@ -129,6 +131,7 @@ impl Inputs {
     fn next_hops_from(&self, peer: &Peer, floating: &[IpAddr], local: IpAddr) -> NextHops {
         let mut selected = next_hops::select(peer, floating, &self.own_addresses(local));
         let interfaces = self.interfaces.borrow().clone().unwrap_or_default();
+        // Add the MED and the IPv6 link-local address.
         next_hops::complete(
             &mut selected,
             peer,
@@ -146,15 +149,16 @@ impl Inputs {
     /// Tells the protocol thread whether this node has sessions and routes, and whether all routed VIPs are steered.
     pub(super) fn publish_routing(&self, statuses: &Statuses) {
         let snapshot = Arc::clone(&self.snapshot.borrow());
-        let protection = self.protection.borrow().clone();
+        let steered_services = self.steered_services.borrow().clone();
         let mut routing = Routing::default();
         routing.has_session = statuses.values().any(super::status::Status::is_established);
         routing.has_routes = statuses.values().any(|status| status.routes > 0);
+        // True if the datapath steers every Service of every VIP that BGP advertises.
         routing.is_protected = snapshot.cluster.claims.iter().all(|(vip, claim)| {
             let is_steered = claim
                 .holders
                 .iter()
-                .all(|holder| protection.steers(Family::of(*vip), &holder.service));
+                .all(|holder| steered_services.steers(Family::of(*vip), &holder.service));
             is_steered || !snapshot.config.covers(claim)
         });
         let routing = (!snapshot.targets.is_empty()).then_some(routing);
@@ -175,6 +179,7 @@ impl Inputs {
                 .into_iter()
                 .filter(|(node, _)| *node == self.node),
         );
+        // An excluded or drained node advertises a VIP only if none of the `substitutes` can.
         Planner::new(&snapshot.config, &snapshot.cluster, &speakers)
             .with_substitutes(&members.substitutes)
             .plan(&self.node, peer, next_hops)

@@ -26,14 +26,14 @@ pub(super) async fn run(name: &str, mut inputs: Inputs, mut reporter: Reporter, 
                 reporter.failed(Failure::PasswordMissing(key.clone()));
             }
             reporter.disconnected(State::Idle, &target.peer);
-            inputs.retargeted(&target).await;
+            inputs.target_changed(&target).await;
             continue;
         };
         reporter.disconnected(State::Connect, &target.peer);
         let probe_port = inputs.probe_port;
         let connected = tokio::select! {
             connected = dial::connect(&target.peer, password.as_ref(), probe_port) => connected,
-            () = inputs.retargeted(&target) => continue,
+            () = inputs.target_changed(&target) => continue,
         };
         let began = Instant::now();
         match connected {
@@ -47,7 +47,7 @@ pub(super) async fn run(name: &str, mut inputs: Inputs, mut reporter: Reporter, 
             backoff.reset();
         }
         // An edit of the peer may have corrected the cause, so it ends the backoff.
-        let was_edited = timeout(backoff.next_wait(), inputs.retargeted(&target))
+        let was_edited = timeout(backoff.next_wait(), inputs.target_changed(&target))
             .await
             .is_ok();
         if was_edited {

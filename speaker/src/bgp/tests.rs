@@ -103,7 +103,7 @@ impl Speaker {
             members: members.subscribe(),
             interfaces: watch::channel(Some(Arc::default())).1,
             answering: answering.subscribe(),
-            protection: watch::channel(Arc::default()).1,
+            steered_services: watch::channel(Arc::default()).1,
             routing: watch::Sender::default(),
             stopping,
             probe_port: probed.local_addr().unwrap().port(),

@@ -1,5 +1,11 @@
 //! Installs a VIP's rules in an nftables table that belongs to this process. The kernel removes the table when the
 //! process ends, however it ends, and lets no other program change or flush it.
+//!
+//! A [`Delivery`] is the state from which the rules are built. After a move, the new owner *relays*: it copies the
+//! segments of connections that it does not know to the previous owner, which may only have paused.
+//!
+//! For example, n2 takes the VIP from a silent n1. Its rules relay to n1, and record those connections in the set
+//! [`WAITING`]. If n1 stays away, the next `Delivery` has no relay, and [`Table::apply`] sends each client a reset.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -163,6 +169,7 @@ impl Table {
         };
 
         let mut commands = vec![flush_rules()];
+        // `ADMITTED` caches which clients and ports the node's firewall has accepted.
         if has_firewall_changed {
             commands.push(flush_set(ADMITTED));
         }
@@ -174,8 +181,9 @@ impl Table {
         }
         self.commit(commands)?;
 
-        // Conntrack entries go stale while another node has the VIP. An owner that was paused may never have seen
-        // itself as a standby, and learns of its successor only as a node to relay to.
+        // Conntrack entries go stale while another node has the VIP, so a new owner deletes them. So does an owner
+        // whose relay changes: if it was paused, it may have lost and regained the VIP without noticing, and the
+        // new relay is the only sign of that.
         if is_owner && (!was_owner || has_relay_changed) {
             let vip = self.vip;
             spawn_blocking(move || forget_stale(vip));

@@ -1,7 +1,7 @@
 //! Every failover decision of the control plane VIP, as one state machine without I/O.
 //!
 //! Its inputs are the checks of the local API server, the links, the election's results and time. Its outputs are each
-//! VIP's [`Handling`], which becomes nftables rules, and the [`Ballot`] for the election.
+//! VIP's [`Handling`], which becomes nftables rules, and the [`ElectionInput`].
 //!
 //! | Module | Decides |
 //! |---|---|
@@ -9,6 +9,10 @@
 //! | `previous` | How long the previous owner's connections are kept, and when the VIP returns to it |
 //! | `vip` | The handling and candidacy of one VIP |
 //! | `cluster` | The nodes and addresses that the election sees |
+//!
+//! For example, the owner's API server exits. [`Policy::update`] returns a handling that drops new connections,
+//! while the VIP's [`Stance`] stays `Keep`, so that the election leaves it here. After 300 ms the stance becomes
+//! `Yield`, and the election hands the VIP to a healthy peer.
 
 mod cluster;
 mod health;
@@ -43,7 +47,7 @@ pub(super) struct Policy {
 
 /// This node's input to the election.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Ballot {
+pub(super) struct ElectionInput {
     pub(super) cluster: ClusterState,
     /// For each VIP, whether this node would keep it, yield it to a healthier peer, or is no candidate.
     pub(super) stances: Stances,
@@ -81,7 +85,8 @@ impl Policy {
         self.health.is_healthy()
     }
 
-    /// Returns the handling of each VIP. Call it after every input, and at [`Self::poll_timeout`].
+    /// Returns how to treat the packets of each VIP, given what this node observes about it in `locals`. Call it
+    /// after every input, and at [`Self::poll_timeout`].
     pub(super) fn update(
         &mut self,
         now: Time,
@@ -109,7 +114,7 @@ impl Policy {
 
     /// Returns the election's input. Call it after installing the result of [`Self::update`]. `has_rules` is false
     /// if the kernel rejected those rules, and the node then hands over at once.
-    pub(super) fn ballot(&mut self, now: Time, has_rules: bool) -> Ballot {
+    pub(super) fn election_input(&mut self, now: Time, has_rules: bool) -> ElectionInput {
         let mut stances = Stances::new();
         let mut candidacies = BTreeMap::new();
         for (address, vip) in &self.vips {
@@ -124,7 +129,7 @@ impl Policy {
             candidacies.insert(*address, vip.candidacy());
         }
         let is_healthy = has_rules && self.health.is_healthy();
-        Ballot {
+        ElectionInput {
             cluster: self.cluster.update(now, &candidacies, is_healthy),
             stances,
         }

@@ -174,6 +174,8 @@ impl Checker {
         if status == StatusCode::UNAUTHORIZED && !has_token {
             return true;
         }
+        // A server that has never passed the check, and still refuses it after `STARTUP`, does not accept this
+        // checker. If it has passed before, `starting_until` is `None`, and the refusal is a real failure.
         let has_started = self.starting_until.is_some_and(|until| until <= Instant::now());
         is_refusal(status) && has_started
     }

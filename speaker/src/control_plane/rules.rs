@@ -11,6 +11,10 @@
 //!
 //! A [`Program`] is one rule under construction. Each helper appends a match or an action, so
 //! `discard(mid_stream(self.to_vip()))` drops the VIP's TCP segments other than SYNs.
+//!
+//! A *standby* is a node that does not own the VIP. For example, a client's SYN to port 6443 of the VIP is
+//! translated to the node's address, on the owner and on a healthy standby alike. An ACK of an unknown connection
+//! is dropped by a standby, and relayed or reset by the owner.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -130,14 +134,19 @@ pub(super) struct Ports {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Delivery {
     pub(super) vip: IpAddr,
+    /// The interfaces on the VIP's LAN, and this node's address there.
     pub(super) link: Link,
     pub(super) ports: Ports,
     pub(super) is_owner: bool,
+    /// `Serving` is normal operation. `Holding` drops new connections from the LAN before a planned move. `Failing`
+    /// and `Evicting` mean that the local API server is unhealthy, and with `Evicting` a standby resets its
+    /// connections.
     pub(super) phase: Phase,
     /// Ports on which another program listens on the VIP itself.
     pub(super) unmapped: BTreeSet<u16>,
     /// Identifies the rules of a firewall that accepts every translated connection.
     pub(super) firewall: Option<u64>,
+    /// Set while the owner relays. The relay is *in doubt* while the previous owner may not come back.
     pub(super) relay: Option<Relay>,
 }
 
@@ -296,6 +305,7 @@ impl Delivery {
     fn translate(&self, rule: Program, target: Target) -> Program {
         let node = self.link.node_address;
         match target {
+            // The argument of `dnat` says whether to translate the port too.
             Target::ApiServer => rule
                 .endpoint(SocketAddr::new(node, self.ports.api_server))
                 .dnat(true),
@@ -432,6 +442,8 @@ fn give_up(segments: Program) -> [Program; 2] {
     let known = in_set(data.clone(), RELAYED);
     let new = not_in_set(data, RELAYED);
     [
+        // A new segment enters both sets, and expires from `JUST_RELAYED` first. One that is only in `RELAYED` was
+        // therefore first relayed seconds ago.
         accept(not_in_set(known, JUST_RELAYED)),
         add(add(within_quota(new, SEGMENT_QUOTAS), JUST_RELAYED), RELAYED),
     ]

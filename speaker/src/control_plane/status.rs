@@ -108,7 +108,7 @@ impl Status {
         self.faults = faults;
     }
 
-    /// The source's part of `/debug/state`.
+    /// The control plane VIP's part of `/debug/state`.
     pub(super) fn state(&self) -> Value {
         let faults = self.faults.iter();
         let faults = faults.map(|(fault, subject)| json!({"reason": fault.as_str(), "subject": subject}));

@@ -1,4 +1,7 @@
 //! One VIP in this node's kernel: observes its link and listeners, and installs its rules.
+//!
+//! Each update has three steps. [`Vip::observe`] collects the facts, the `policy` module decides on a [`Handling`],
+//! and [`Vip::deliver`] turns that into nftables rules that translate the control plane VIP to the node's address.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -23,6 +26,7 @@ use crate::netlink::Interfaces;
 pub(super) struct Vip {
     address: IpAddr,
     table: Table,
+    /// Detects a host firewall that accepts every translated connection, which the rules must work around.
     firewall: Firewall,
     link: Option<Link>,
     /// The ports on which another program listens on the VIP itself, and which the rules do not map to the API
@@ -32,6 +36,7 @@ pub(super) struct Vip {
     legacy_owner_probe: Option<listeners::Probe>,
     /// Another host that the election found using the VIP.
     conflicting_host: Option<MacAddress>,
+    /// The API server's certificate is not valid for the VIP.
     is_missing_from_certificate: bool,
     /// The API server listens, but not on this node's address on the VIP's link.
     is_refused: bool,
@@ -125,6 +130,7 @@ impl Vip {
             firewall: self.firewall.fingerprint(),
             relay: handling.relay,
         });
+        // `keep_nat` adds a table that keeps established connections translated while this process restarts.
         let installed = self.table.apply(delivery).and_then(|()| self.table.keep_nat());
 
         let mut faults = Faults::new();

@@ -21,7 +21,7 @@ use crate::entropy;
 use crate::socket::groups::SolicitedNodeGroups;
 use crate::socket::{OnFailure, PacketSocket, SocketPool};
 
-/// Maximum frames read per turn, so that a flood cannot starve the timers.
+/// Maximum frames read per call, so that a flood cannot starve the timers.
 const MAX_FRAMES: usize = 1024;
 
 /// Room for a DHCP request at an MTU of 1500.

@@ -3,6 +3,13 @@
 //! A *boot* is one instance of the state machine. A *turn* is one pass of the event loop, in which the speaker
 //! reads its datagrams and runs its timers. A *stall* is a gap between turns that this process measures itself, and
 //! a *pause* is a silence of this node that its peers report afterward.
+//!
+//! [`Ports`] has the channels to the other components. The *announcer* answers ARP and NDP for the VIPs in the
+//! speaker's *plan*. The *source* supplies the cluster state, and writes the *reports* to the claims' status.
+//!
+//! For example, the timer fires because an owner's heartbeat is overdue. In that turn the speaker asks for the
+//! queued datagrams, takes the VIP, and outputs a new plan and gossip for its peers. The driver executes each
+//! output, and then reports the new owner.
 
 use std::io;
 use std::net::SocketAddr;
@@ -67,12 +74,15 @@ pub(super) enum End {
 pub(super) struct Driver<'a> {
     transport: &'a mut Transport,
     ports: &'a mut Ports,
+    /// The latest cluster state, interfaces and proxy health.
     inputs: &'a mut Inputs,
     reporter: &'a mut Reporter,
     speaker: Speaker,
     stalls: StallDetector,
     telemetry: Telemetry,
+    /// Collects what the NodeState shows about this node.
     observer: Observer,
+    /// The kernel's neighbor table, for finding the Node that has a MAC address.
     neighbors: Neighbors,
     advertised: SocketAddr,
     /// When the next report is due; `None` if nothing changed.
@@ -83,6 +93,7 @@ pub(super) struct Driver<'a> {
     revision: Option<u64>,
     /// The last pause that the speaker knows of.
     last_pause: Option<Timestamp>,
+    /// Shutdown was requested, and the speaker is handing its VIPs over.
     is_draining: bool,
     /// Why this boot ends after the current turn. The first reason stays.
     end: Option<End>,
@@ -99,6 +110,7 @@ impl<'a> Driver<'a> {
         let advertised = config.advertise;
         let mut speaker = Speaker::with_timing(config, ports.detection, ports.role.timing(), now());
         if ports.role == Role::ControlPlane {
+            // Without an API server, only the owner knows that a move was requested, so its peers must believe it.
             speaker.trust_requested_moves();
         }
         if let Some(socket) = &ports.check_socket {
@@ -214,6 +226,7 @@ impl<'a> Driver<'a> {
         }
     }
 
+    /// Gives the speaker its pending inputs, executes its outputs, and publishes the results.
     async fn turn(&mut self) {
         // The address check asks whether an unexpected ARP or NDP reply came from a Node or from a foreign host.
         while let Some(reply) = self.speaker.poll_wrong_reply() {
@@ -233,7 +246,7 @@ impl<'a> Driver<'a> {
             self.speaker.handle_stall(now());
         }
         self.speaker
-            .set_protection(self.ports.protection.borrow().clone());
+            .set_protection(self.ports.steered_services.borrow().clone());
         self.restore_pause();
         self.poll_state_file();
         self.exchange_route_metric();
@@ -319,6 +332,7 @@ impl<'a> Driver<'a> {
                     self.telemetry.announced(plan.announcements.len());
                     self.ports.plan.send_replace(plan);
                     yield_now().await;
+                    // The announcer has now seen the current plan, so it is safe to answer again after a stall.
                     if self.stalls.resume() {
                         tracing::info!(
                             event = "stall_recovered",
@@ -468,6 +482,7 @@ impl<'a> Driver<'a> {
         }
         if self.inputs.has_interfaces() {
             self.ports.guards.netlink();
+            // Whether this node would keep, yield or refuse each control plane VIP.
             let stances = self.ports.stances.borrow().clone();
             let pods = self.ports.pods.borrow().clone();
             let gateways = self.ports.gateways.borrow().clone();
@@ -486,6 +501,7 @@ impl<'a> Driver<'a> {
         }
     }
 
+    /// Passes on what the announcer has seen: clients that resolved a VIP, and other hosts that use one.
     async fn handle_observed_hosts(&mut self, observed_hosts: ObservedHosts) {
         for ((vip, link), seen) in observed_hosts {
             let Seen {
@@ -502,6 +518,7 @@ impl<'a> Driver<'a> {
                 self.speaker.handle_conflicting_host(now(), vip, link, Some(host));
             }
             if is_over {
+                // `None` tells the speaker that the probing of this VIP has ended.
                 self.speaker.handle_conflicting_host(now(), vip, link, None);
             }
         }

@@ -1,6 +1,9 @@
 //! Merges cluster state, local interfaces and proxy health into the election's `ClusterState`.
 //!
 //! An interface without working sockets counts as down, because an owner must be able to answer.
+//!
+//! The *source* supplies the cluster state, usually from the API server. In that state, `interfaces` are this
+//! node's working links, and `away` has the subnets of those that are down.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -24,6 +27,7 @@ pub(super) struct Inputs {
     named_owners: BTreeMap<IpAddr, NamedOwner>,
     interfaces: Arc<Interfaces>,
     has_interfaces: bool,
+    /// The interfaces without working sockets.
     unserved: Unserved,
     /// The result of polling `--proxy-health-url`.
     is_proxy_unhealthy: bool,

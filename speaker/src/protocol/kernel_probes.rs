@@ -10,7 +10,7 @@ use ferrolb_core::speaker::Speaker;
 use super::route_checks::RouteChecks;
 use crate::socket::{EVERY_INTERFACE, Listen, OnFailure, PacketSocket, SocketPool, Subjects};
 
-/// Maximum frames read per socket and turn, so that a flood cannot starve the timers.
+/// Maximum frames read per socket and call, so that a flood cannot starve the timers.
 const MAX_FRAMES: usize = 256;
 
 /// Room for an ARP reply or a neighbor advertisement.
@@ -47,6 +47,7 @@ impl KernelProbes {
     /// Sends the speaker's probes, and listens for their replies.
     pub(super) fn send(&mut self, speaker: &mut Speaker) {
         self.route_checks.send(speaker);
+        // Set the sockets' filters to the probed addresses before any reply can arrive.
         let subjects = Subjects::new(speaker.probed_addresses());
         for socket in &mut self.sockets {
             if let Err(error) = socket.hear_of(&subjects) {

@@ -1,4 +1,11 @@
 //! Derives the desired claim status from the election, and reports only changes.
+//!
+//! A *report* is the status that this node wants a claim to have, or `None` once it has nothing to say about that
+//! claim. The API thread writes it. A *diagnosis* is a condition that says why a VIP has no owner, and the *epoch*
+//! is a counter that rises with each change of owner.
+//!
+//! For example, this node takes a VIP over, and reports itself as the owner once. When a peer later takes the VIP,
+//! this node reports `None`, and leaves the status to that peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -61,6 +68,7 @@ impl Reporter {
         // The plan's `trials` are new VIPs that this node is still probing for conflicts.
         let owned = plan.announcements.keys().chain(plan.trials.keys());
         let vips: BTreeSet<IpAddr> = owned.chain(context.named_owners.keys()).copied().collect();
+        // The VIPs that neither loop below finds a status for remain in `gone`, and their reports are retracted.
         let mut gone: BTreeSet<IpAddr> = self.reported.keys().copied().collect();
         let mut reports = Reports::new();
         for vip in vips {
@@ -137,7 +145,8 @@ impl Reporter {
             .filter(|before| before.diagnosis.is_none());
         let conflict_before = reported.and_then(|before| before.conflict.as_ref());
         let now = timestamp(&Time(context.wall));
-        // Raising the epoch is not a move, so it keeps `since`.
+        // An owner can raise its epoch without a move, so `since` changes only with the last move or when the owner
+        // is set or cleared.
         let since = match reported {
             Some(before) if before.last_move == last_move && before.owner.is_some() == owner.is_some() => {
                 before.since

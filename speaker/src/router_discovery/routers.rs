@@ -3,6 +3,10 @@
 //! Many routers never deprecate a prefix that they have lost (RFC 8978), yet an advertisement may omit valid ones (RFC 4861,
 //! section 6.2.3). A prefix that may have been replaced is therefore *unconfirmed*, and ends only if soliciting does not
 //! bring it back.
+//!
+//! For example, a router that has advertised prefix A starts to advertise only B. A becomes unconfirmed, and the
+//! link sends a solicitation. If the answer lists A, it stays current. If the answer omits A, or three
+//! solicitations go unanswered, A becomes a former prefix.
 
 use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
@@ -100,6 +104,8 @@ impl Routers {
                         unconfirmed.is_omitted = true;
                     }
                 } else if is_overdue || router.expires_at <= now || has_new_prefix {
+                    // Each of these suggests a replacement: the prefix is no longer mentioned, its router has
+                    // expired, or a new prefix has appeared on the link.
                     entry.unconfirmed = Some(Unconfirmed {
                         since: now,
                         solicitations: 0,
@@ -208,9 +214,11 @@ impl Router {
                 unconfirmed: None,
             };
             match self.entries.iter_mut().find(|known| known.prefix == prefix) {
+                // Renew or deprecate a current prefix.
                 Some(known) if known.is_current(now) && (now < self.expires_at || lifetime.is_zero()) => {
                     *known = entry;
                 }
+                // Add a new prefix, or bring a former one back.
                 _ if advertisement.is_default_router() => {
                     self.entries.retain(|known| known.prefix != prefix);
                     let is_added = push_bounded(&mut self.entries, MAX_PREFIXES_PER_ROUTER, entry, |known| {

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 /// Time budget per batch of joins. For each join the kernel scans all memberships and updates the NIC, so 10,000 at
 /// once would block heartbeats for over 1 s.
-const TURN: Duration = Duration::from_millis(20);
+const BATCH_BUDGET: Duration = Duration::from_millis(20);
 
 /// Maximum groups per socket, because the kernel scans them on each join.
 const MAX_PER_SOCKET: usize = 128;
@@ -34,7 +34,7 @@ pub struct SolicitedNodeGroups {
     /// Groups to be left and joined once more.
     again: BTreeSet<Ipv6Addr>,
     /// The time budget of one call to [`Self::join`].
-    turn: Duration,
+    batch_budget: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -62,7 +62,7 @@ impl SolicitedNodeGroups {
             joins: 0,
             sockets: Vec::new(),
             again: BTreeSet::new(),
-            turn: TURN,
+            batch_budget: BATCH_BUDGET,
         }
     }
 
@@ -81,7 +81,7 @@ impl SolicitedNodeGroups {
                 continue;
             }
             let began = Instant::now();
-            let joined = if spent <= self.turn {
+            let joined = if spent <= self.batch_budget {
                 self.join_group(group)
             } else {
                 Err(io::ErrorKind::WouldBlock.into())

@@ -37,11 +37,11 @@ fn vip_is_answered_while_any_interface_answers() {
     let table = AnsweringTable::default();
     let (_plan, watch) = watch::channel(mk_plan(7));
     let (eth0, eth1) = (table.handle(ETH0, watch.clone()), table.handle(ETH1, watch));
-    eth0.begin(&mk_plan(7), [vip()]);
+    eth0.mark_announced(&mk_plan(7), [vip()]);
     assert_eq!(answered(&table), Some((7, vec![ETH0])));
-    eth1.begin(&mk_plan(7), [vip()]);
+    eth1.mark_announced(&mk_plan(7), [vip()]);
     assert_eq!(answered(&table), Some((7, vec![ETH0, ETH1])));
-    eth0.end_all_but(&mk_plan(7), |_| false);
+    eth0.withdraw_all_but(&mk_plan(7), |_| false);
     assert_eq!(answered(&table), Some((7, vec![ETH1])));
     drop(eth1);
     assert_eq!(
@@ -57,13 +57,13 @@ fn notifies_on_a_new_epoch_but_not_on_unchanged_state() {
     let (_plan, watch) = watch::channel(mk_plan(7));
     let handle = table.handle(ETH0, watch);
     let mut woken = table.subscribe();
-    handle.begin(&mk_plan(7), [vip()]);
+    handle.mark_announced(&mk_plan(7), [vip()]);
     assert!(woken.has_changed().expect("the sender is alive"));
     woken.mark_unchanged();
-    handle.begin(&mk_plan(7), [vip()]);
-    handle.end_all_but(&mk_plan(7), |_| true);
+    handle.mark_announced(&mk_plan(7), [vip()]);
+    handle.withdraw_all_but(&mk_plan(7), |_| true);
     assert!(!woken.has_changed().expect("the sender is alive"));
-    handle.begin(&mk_plan(8), [vip()]);
+    handle.mark_announced(&mk_plan(8), [vip()]);
     assert_eq!(answered(&table), Some((8, vec![ETH0])));
 }
 

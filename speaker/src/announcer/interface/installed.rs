@@ -4,6 +4,14 @@
 //! and it is logged, all before its first frame is sent.
 //!
 //! "Group" here is the solicited-node multicast group of an IPv6 VIP, to which clients send their solicitations.
+//!
+//! The *plan* is the election's list of VIPs to announce or probe. The *responder* is the state machine that
+//! decides which ARP and NDP frames to send.
+//!
+//! For example, the plan replaces 2001:db8::1 with 2001:db8::2. The responder stops answering for the first
+//! address, the filters switch to the second, the interface joins ff02::1:ff00:2 and leaves ff02::1:ff00:1, and the
+//! responder schedules its advertisements. If the join fails, the new VIP stays unannounced, and is retried after 1
+//! s.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -48,13 +56,17 @@ const JOIN_PAUSE: Duration = Duration::from_millis(5);
 pub(super) struct Installed<'a> {
     sockets: Sockets,
     groups: SolicitedNodeGroups,
+    /// Forbids sending after this process has stalled.
     watchdog: Watchdog,
-    pooled: watch::Receiver<Arc<AddressSet>>,
+    pool_addresses: watch::Receiver<Arc<AddressSet>>,
     responder: &'a mut Responder,
     /// The origin of the responder's clock.
     origin: Instant,
+    /// Tells the election of other hosts that use a VIP.
     reports: ConflictReporter,
+    /// Receives the pool addresses that a DHCP server leased, for the NodeState.
     observations: Mailbox<Observations>,
+    /// Tells the frames of a planned handover from a conflict.
     handovers: RecentHandovers,
     metrics: FrameMetrics,
     /// The last known state of the interface.
@@ -64,11 +76,12 @@ pub(super) struct Installed<'a> {
     /// An interface loses its memberships when it loses IPv6, for example with an MTU below 1280.
     has_ipv6: bool,
     /// How many VIPs are not announced because their group could not be joined.
-    refused: usize,
+    failed_joins: usize,
     /// When to retry the joins that failed or did not fit in the last batch.
     retry_joins_at: Option<Instant>,
     /// When to rejoin all groups, latest first.
     rejoin_all_at: Vec<Instant>,
+    /// Publishes and logs which VIPs this interface answers for.
     handle: TableHandle,
 }
 
@@ -87,7 +100,7 @@ impl<'a> Installed<'a> {
             table,
             observed_hosts,
             watchdog,
-            pooled,
+            pool_addresses,
             metrics,
             ..
         } = shared;
@@ -97,7 +110,7 @@ impl<'a> Installed<'a> {
             sockets: Sockets::take(sockets, index, listens).map_err(Stop::of_take)?,
             groups: SolicitedNodeGroups::new(index),
             watchdog: watchdog.clone(),
-            pooled: pooled.clone(),
+            pool_addresses: pool_addresses.clone(),
             responder,
             origin,
             reports: ConflictReporter::new(observed_hosts.clone()),
@@ -107,7 +120,7 @@ impl<'a> Installed<'a> {
             interface,
             carrier_ups: None,
             has_ipv6: true,
-            refused: 0,
+            failed_joins: 0,
             retry_joins_at: None,
             // The link may have only just come up.
             rejoin_all_at: REJOIN_DELAYS.map(|after| Instant::now() + after).into(),
@@ -127,40 +140,53 @@ impl<'a> Installed<'a> {
         let has_flapped = self.detect_flap(interfaces);
 
         let mut wanted = plan.announced_on(index);
-        // New VIPs, which are probed for conflicts before their first announcement.
-        let mut probed = plan.asked_on(index);
-        // VIPs that this node left to a competing owner, which is probed until it stops replying.
+        // The plan has two kinds of VIPs that are probed instead of announced. A new VIP is probed to find out
+        // whether another host already uses it.
+        let mut conflict_probes = plan.asked_on(index);
+        // A yielded VIP is one that another node also acts as the owner of, as in a gossip partition. This node
+        // leaves the VIP to that node, and probes it to notice when the replies stop.
         let yielded = plan.probed_on(index);
 
+        // Stop answering for the lost VIPs, and only then log their withdrawal.
         if self.responder.announced().any(|vip| !wanted.contains_key(&vip)) {
             self.responder.retain(|vip| wanted.contains_key(vip));
             self.reports.retain(|vip| wanted.contains_key(vip));
-            self.handle.end_all_but(plan, |vip| wanted.contains_key(vip));
+            self.handle.withdraw_all_but(plan, |vip| wanted.contains_key(vip));
         }
 
-        let resolved = wanted.keys().chain(probed.keys()).chain(&yielded).copied();
+        // Prepare to receive frames. The filters must also pass the replies to probes.
+        let arp_and_ndp = wanted
+            .keys()
+            .chain(conflict_probes.keys())
+            .chain(&yielded)
+            .copied();
         let pinged = wanted.keys().copied();
-        self.sockets.set_filters(&resolved, &pinged).map_err(Stop::of)?;
+        self.sockets
+            .set_filters(&arp_and_ndp, &pinged)
+            .map_err(Stop::of)?;
 
         self.rejoin_all_if_due(has_flapped);
-        let pause = self.join_groups(&mut wanted, &mut probed);
-        self.handle.begin(plan, wanted.keys().copied());
-        let joined = only_v6(wanted.keys().chain(awaiting_first_use(&probed)));
+        let retry_delay = self.join_groups(&mut wanted, &mut conflict_probes);
+        self.handle.mark_announced(plan, wanted.keys().copied());
+        let joined = only_v6(wanted.keys().chain(awaiting_first_use(&conflict_probes)));
         self.groups.leave_all_but(joined);
 
         let now = self.now();
+        // Start announcing and answering.
         self.responder.converge(now, self.interface.mac, wanted);
-        if self.refused > 0 {
+        // A failed rejoin may have removed a VIP that was announced until now. Log that withdrawal too.
+        if self.failed_joins > 0 {
             let announced: BTreeSet<_> = self.responder.announced().collect();
-            self.handle.end_all_but(plan, |vip| announced.contains(vip));
+            self.handle.withdraw_all_but(plan, |vip| announced.contains(vip));
         }
-        self.responder.inquire(now, &probed);
+        // Schedule both kinds of probes. Each call replaces the previous set of VIPs.
+        self.responder.inquire(now, &conflict_probes);
         self.responder.watch(now, &yielded);
         if has_flapped {
             self.responder.announce_again(now);
         }
         // Measured from now: with many VIPs the work above outlasts the delay, and other tasks must get to run.
-        self.retry_joins_at = pause.map(|pause| Instant::now() + pause);
+        self.retry_joins_at = retry_delay.map(|retry_delay| Instant::now() + retry_delay);
         Ok(())
     }
 
@@ -199,11 +225,11 @@ impl<'a> Installed<'a> {
     fn join_groups(
         &mut self,
         wanted: &mut BTreeMap<IpAddr, AnnounceTrigger>,
-        probed: &mut BTreeMap<IpAddr, ProbePurpose>,
+        conflict_probes: &mut BTreeMap<IpAddr, ProbePurpose>,
     ) -> Option<Duration> {
-        let mut refused = self
-            .groups
-            .join(only_v6(in_demand_first(wanted).chain(awaiting_first_use(probed))));
+        let mut refused = self.groups.join(only_v6(
+            in_demand_first(wanted).chain(awaiting_first_use(conflict_probes)),
+        ));
         let announced: BTreeSet<_> = self.responder.announced().collect();
         let is_joined = |vip: &IpAddr| match vip {
             IpAddr::V4(_) => true,
@@ -213,12 +239,12 @@ impl<'a> Installed<'a> {
             }),
         };
         wanted.retain(|vip, _| is_joined(vip));
-        probed.retain(|vip, _| is_joined(vip));
+        conflict_probes.retain(|vip, _| is_joined(vip));
         // `WouldBlock` is no failure: the join only did not fit in this batch.
         let deferred = refused
             .extract_if(.., |_, error| error.kind() == io::ErrorKind::WouldBlock)
             .count();
-        let pause = if deferred > 0 {
+        let retry_delay = if deferred > 0 {
             Some(JOIN_PAUSE)
         } else if !refused.is_empty() {
             Some(JOIN_RETRY_DELAY)
@@ -226,7 +252,7 @@ impl<'a> Installed<'a> {
             None
         };
         if let Some((vip, error)) = refused.first_key_value()
-            && self.refused != refused.len()
+            && self.failed_joins != refused.len()
         {
             let interface = &self.interface.name;
             tracing::warn!(
@@ -238,8 +264,8 @@ impl<'a> Installed<'a> {
                 "Failed to join solicited-node multicast groups"
             );
         }
-        self.refused = refused.len();
-        pause
+        self.failed_joins = refused.len();
+        retry_delay
     }
 
     /// When to call [`Self::converge`] to retry or repeat joins.
@@ -260,8 +286,8 @@ fn in_demand_first(wanted: &BTreeMap<IpAddr, AnnounceTrigger>) -> impl Iterator<
 }
 
 /// The probed VIPs that this node will announce unless another host replies.
-fn awaiting_first_use(probed: &BTreeMap<IpAddr, ProbePurpose>) -> impl Iterator<Item = &IpAddr> {
-    probed
+fn awaiting_first_use(conflict_probes: &BTreeMap<IpAddr, ProbePurpose>) -> impl Iterator<Item = &IpAddr> {
+    conflict_probes
         .iter()
         .filter(|(_, purpose)| **purpose == ProbePurpose::FirstUse)
         .map(|(vip, _)| vip)

@@ -15,7 +15,7 @@ use crate::socket::{Listen, PacketSocket, Received, SocketPool, Subjects, TakeEr
 pub(super) struct Sockets {
     all: Vec<PacketSocket>,
     /// The socket to poll first.
-    turn: usize,
+    poll_first: usize,
 }
 
 impl Sockets {
@@ -28,11 +28,12 @@ impl Sockets {
         let all = listens.map(|listen| pool.take(listen, index));
         Ok(Self {
             all: all.collect::<Result<_, _>>()?,
-            turn: 0,
+            poll_first: 0,
         })
     }
 
-    /// Sets the filters to accept ARP and NDP for `vips`, and echo requests for `pinged`.
+    /// Sets the BPF filters, with [`PacketSocket::hear_of`], to accept ARP and NDP for `vips`, and echo requests
+    /// for `pinged`.
     pub(super) fn set_filters(
         &mut self,
         vips: &(impl Iterator<Item = IpAddr> + Clone),
@@ -55,9 +56,9 @@ impl Sockets {
     /// Waits until a socket has a frame or an error. Cancel safe.
     pub(super) async fn ready(&mut self) -> io::Result<Listen> {
         // Round robin, so that an ARP flood cannot starve IPv6.
-        self.turn = (self.turn + 1) % self.all.len();
+        self.poll_first = (self.poll_first + 1) % self.all.len();
         poll_fn(|context| {
-            let (later, first) = self.all.split_at(self.turn);
+            let (later, first) = self.all.split_at(self.poll_first);
             for socket in first.iter().chain(later) {
                 if let Poll::Ready(ready) = socket.poll_ready(context) {
                     return Poll::Ready(ready.map(|()| socket.listen()));

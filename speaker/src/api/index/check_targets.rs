@@ -1,4 +1,7 @@
 //! Derives what the address check may connect to, from a claim and its holders' EndpointSlices.
+//!
+//! In the *address check*, speakers test each other's VIPs with ARP, NDP and TCP SYNs. A claim's *holders* are the
+//! Services that share its VIP.
 
 use std::net::IpAddr;
 

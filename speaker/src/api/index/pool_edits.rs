@@ -35,7 +35,8 @@ pub(super) struct PoolEdits {
 struct Match {
     claim: Arc<ClaimInfo>,
     entries: Arc<Entries>,
-    /// The first version of the pool that matched the claim's list. The controller may have seen no later version.
+    /// The first version of the pool that matched the claim's list. The controller may not have seen the later
+    /// ones, so any selector that was added since this version can still change the list.
     evaluated: Arc<Entries>,
 }
 
@@ -158,7 +159,8 @@ fn find_or_add(pool: &mut Vec<Advertisement>, mut entry: Advertisement) -> Strin
     entry.name
 }
 
-/// The `layer2` entries that a claim's holders list.
+/// The `layer2` entries that a claim lists for its holders, which are the Services that share the VIP. The same
+/// field also names BGP advertisements, which are skipped.
 fn listed_entries(claim: &ClaimInfo) -> impl Iterator<Item = &String> {
     let all = claim.holders.iter().flat_map(|holder| &holder.advertisements);
     all.filter(|name| bgp_name(name).is_none())

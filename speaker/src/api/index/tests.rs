@@ -303,7 +303,7 @@ fn dhcp_may_lease_a_nodes_own_address() {
     let (mut index, view) = (mk_listed(), pool_view(&serde_json::from_value(pool).unwrap()));
     index.absorb(ApiEvent::Pools(Change::Apply(ObjectKey::cluster("own"), view)));
     assert_eq!(
-        [WEB, API].map(|it| index.pooled().contains(it.parse().unwrap())),
+        [WEB, API].map(|it| index.pool_addresses().contains(it.parse().unwrap())),
         [false, true]
     );
 }

@@ -1,4 +1,10 @@
 //! Derives the contents of the `NodeState` from observations and cluster state, without I/O.
+//!
+//! The *observations* come from the protocol thread, which runs gossip and the election. They consist of a *sample*
+//! of its current state, and the events since the previous sample. The result is called the *report*.
+//!
+//! For example, n2 has the wrong gossip key. Its rejected datagrams raise the fault `GossipKeyMismatch` with the
+//! subject n2. The fault expires when it is no longer raised, or is cleared as soon as n2 becomes a gossip member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -34,7 +40,7 @@ pub(in crate::api) struct Cluster<'a> {
     /// The `interfaces` of every advertisement.
     pub(in crate::api) patterns: BTreeSet<&'a [String]>,
     /// The addresses of all pools.
-    pub(in crate::api) pooled: &'a AddressSet,
+    pub(in crate::api) pool_addresses: &'a AddressSet,
     /// The IPv6 prefixes of each link. `None` while a starting speaker waits for router advertisements; the
     /// previous speaker's NodeState stays meanwhile.
     pub(in crate::api) prefixes: Option<Prefixes>,
@@ -57,7 +63,7 @@ pub(super) struct Collector {
     bgp_down: BTreeMap<String, Time>,
     /// When to start reporting; `None` until every peer has been heard or missed.
     warm_at: Option<Time>,
-    /// The results of the address check in the last report.
+    /// The results of the address check, in which speakers test each other's VIPs, as of the last report.
     checks: Vec<AddressCheck>,
     /// The earliest time at which `checks` may change again.
     checks_frozen_until: Time,
@@ -174,7 +180,7 @@ impl Collector {
         self.faults.clear(FaultReason::DhcpConflict, |address| {
             !address
                 .parse()
-                .is_ok_and(|address| cluster.pooled.contains(address))
+                .is_ok_and(|address| cluster.pool_addresses.contains(address))
         });
     }
 
@@ -230,6 +236,7 @@ impl Collector {
 
 /// The links as the election sees them: an interface without sockets is down.
 fn network(sample: &Sample, own: &NodeInfo, cluster: &Cluster<'_>) -> Network {
+    // `away` has the subnets of the links that are down.
     let (usable, away) = sample.interfaces.without(&sample.unserved);
     let links = Links {
         usable: &usable,

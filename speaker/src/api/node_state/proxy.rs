@@ -3,6 +3,8 @@
 //! The NodeState shows that report. The election also needs it: a Service is *steered* if the datapath rather than
 //! kube-proxy carries its connections, and its VIP can then move without breaking them. [`Protection`] is the set
 //! of steered Services.
+//!
+//! In the *address check*, speakers test each other's VIPs with TCP SYNs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,15 +40,16 @@ pub(super) struct ProxyReport {
     renewed_at: Timestamp,
     forwarding: Vec<Forwarding>,
     faults: Vec<(FaultReason, String)>,
-    protection: Arc<Protection>,
+    steered: Arc<Protection>,
     steers_checks: bool,
 }
 
 impl ProxyReport {
     fn of(lease: Lease) -> Self {
         let forwarding = Forwarding::from_lease(&lease);
-        let protection = steered_services(&lease).into();
+        let steered = steered_services(&lease).into();
         let details = Details::from_lease(&lease).unwrap_or_default();
+        // A proxy that has rules on some interface steers the check's SYNs, unless it says that it skips them.
         let steers_checks = Family::ALL
             .map(|family| details.family(family))
             .iter()
@@ -63,7 +66,7 @@ impl ProxyReport {
             renewed_at: renewed_at.map(|time| time.0).unwrap_or_default(),
             forwarding,
             faults,
-            protection,
+            steered,
             steers_checks,
         }
     }
@@ -103,7 +106,7 @@ impl ProxyReport {
 fn steered_services(lease: &Lease) -> Protection {
     let report = Report::from_lease(lease);
     let details = Details::from_lease(lease).unwrap_or_default();
-    let mut protection = Protection::default();
+    let mut steered = Protection::default();
     for family in Family::ALL {
         let Some(FamilyReport::Steering { fallbacks, .. }) =
             report.as_ref().map(|report| report.family(family))
@@ -111,13 +114,16 @@ fn steered_services(lease: &Lease) -> Protection {
             continue;
         };
         let details = details.family(family);
-        // The proxy falls back in steps. Every step before `KubeProxy` still steers.
+        // A Service can fall back in two ways. `fallbacks` lists those that the proxy does not steer at all, of
+        // which one without endpoints has no connections to lose. `step_down` tells how far a blocked path has made
+        // a Service fall back, and every step before `KubeProxy` still steers.
         let is_steered = |service: &str| {
             matches!(fallbacks.get(service), None | Some(Fallback::NoEndpoints))
                 && details
                     .step_down(service)
                     .is_none_or(|down| down.step < Step::KubeProxy)
         };
+        // The set is stored as a default and its exceptions. `details.all` is a fallback of every Service.
         let is_steered_by_default = details
             .all
             .as_ref()
@@ -128,9 +134,9 @@ fn steered_services(lease: &Lease) -> Protection {
             .filter(|service| is_steered(service) != is_steered_by_default)
             .filter_map(|service| service.split_once('/'))
             .map(|(namespace, name)| ServiceKey::new(namespace, name));
-        protection.set(family, is_steered_by_default, exceptions.collect());
+        steered.set(family, is_steered_by_default, exceptions.collect());
     }
-    protection
+    steered
 }
 
 /// Tells the election which Services the proxy steers.
@@ -146,7 +152,7 @@ pub(super) async fn publish_steered_services(
         published.send_replace(if has_stopped {
             Arc::default()
         } else {
-            report.protection
+            report.steered
         });
     }
 }
@@ -225,10 +231,10 @@ mod tests {
                 .insert("a/masqueraded".to_owned(), down(Step::Masquerade));
             Details::new(details, FamilyDetails::default()).add_to(&mut lease);
 
-            let protection = steered_services(&lease);
+            let steered = steered_services(&lease);
             let steered = |family| {
                 let names = ["plain", "off", "sctp", "masqueraded"].into_iter();
-                Vec::from_iter(names.filter(|name| protection.steers(family, &ServiceKey::new("a", *name))))
+                Vec::from_iter(names.filter(|name| steered.steers(family, &ServiceKey::new("a", *name))))
             };
             assert_eq!((steered(Family::V4), steered(Family::V6)), (expected, vec![]));
         }

@@ -6,6 +6,9 @@
 //!
 //! The object also carries two values across a restart of the speaker: the time of the node's last pause (as of a
 //! frozen VM), and its BGP MED. The first read restores them.
+//!
+//! For example, ten writes in a row leave a debt of 300 s. A new fault is then written after 30 s, and a changed
+//! route count after 180 s. A new prefix is written at once, from its own bucket.
 
 use std::time::Duration;
 
@@ -48,6 +51,8 @@ pub(super) struct Desired {
 }
 
 impl Desired {
+    /// A copy without the fields that change in normal operation: the BGP route counts, the delayed moves of VIPs
+    /// (`waits`), and the address checks that had no clear result.
     fn without_routine_fields(&self) -> Self {
         let mut rest = self.clone();
         for session in &mut rest.report.bgp {
@@ -82,7 +87,9 @@ pub(super) struct Writer {
     last_pause: watch::Sender<Option<Timestamp>>,
     /// The stored object may hold a pause that an earlier speaker recorded.
     must_restore_pause: bool,
+    /// The MED (multi-exit discriminator) of this node's BGP routes, shared with the protocol thread.
     route_metric: watch::Sender<Option<u32>>,
+    /// The stored object may hold a MED that an earlier speaker recorded.
     must_restore_metric: bool,
 }
 
@@ -118,11 +125,11 @@ impl Writer {
         let mut backoff = Backoff::with_cap(MAX_BACKOFF);
         let mut logged = Vec::new();
         let mut pauses = self.last_pause.subscribe();
-        let mut metrics = self.route_metric.subscribe();
+        let mut route_metrics = self.route_metric.subscribe();
         loop {
             let current = desired.borrow_and_update().clone();
             pauses.mark_unchanged();
-            metrics.mark_unchanged();
+            route_metrics.mark_unchanged();
             if current.is_some() || self.must_restore_pause || self.must_restore_metric {
                 let delay = match &current {
                     Some(current) => self.delay(&self.with_history(current.clone())),
@@ -149,7 +156,7 @@ impl Writer {
             tokio::select! {
                 () = latest::changed(&mut desired) => {}
                 () = latest::changed(&mut pauses) => {}
-                () = latest::changed(&mut metrics) => {}
+                () = latest::changed(&mut route_metrics) => {}
                 () = sleep(RESYNC_INTERVAL) => {}
             }
         }

@@ -1,4 +1,7 @@
 //! The API thread's end of the BGP thread, which starts with the first peer that selects this node.
+//!
+//! A *peer* is a router. This end sends *snapshots* of the configuration and cluster state, whose `targets` are the
+//! peers that select this node, and receives the status of each session.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,14 +40,18 @@ pub(crate) struct Sessions {
     statuses: watch::Sender<Statuses>,
     /// Resolves when the thread has ended.
     thread: Option<oneshot::Receiver<()>>,
+    /// The running speakers, as the protocol thread knows them from gossip.
     members: watch::Sender<Members>,
     /// Held while there is a peer, because the protocol thread updates `members` only while it has a receiver.
     subscription: Option<watch::Receiver<Members>>,
+    /// How long a stopping speaker waits before it hands its addresses over.
     handover_delay: watch::Sender<Duration>,
     interfaces: InterfacesWatch,
+    /// The addresses for which this node answers ARP or NDP.
     answering: watch::Receiver<Answering>,
     /// The Services that the datapath steers.
-    protection: watch::Receiver<Arc<Protection>>,
+    steered_services: watch::Receiver<Arc<Protection>>,
+    /// A summary of the sessions, which the protocol thread gossips.
     routing: watch::Sender<Option<Routing>>,
     stopping: Shutdown,
 }
@@ -62,7 +69,7 @@ impl Sessions {
             handover_delay: ports.handover_delay.clone(),
             interfaces: ports.interfaces.clone(),
             answering: ports.answering.clone(),
-            protection: ports.protection.subscribe(),
+            steered_services: ports.steered_services.subscribe(),
             routing: ports.routing.clone(),
             stopping: ports.stopping.clone(),
         }
@@ -101,7 +108,7 @@ impl Sessions {
             members: self.members.subscribe(),
             interfaces: self.interfaces.clone(),
             answering: self.answering.clone(),
-            protection: self.protection.clone(),
+            steered_services: self.steered_services.clone(),
             routing: self.routing.clone(),
             stopping: self.stopping.clone(),
             probe_port: bgp::PROBE_PORT,

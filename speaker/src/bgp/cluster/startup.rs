@@ -4,6 +4,9 @@
 //! Every session gets a few seconds to send its routes. After that, the speaker waits only for a session that its
 //! predecessor on this node had, and only while other nodes have one to lose. So a router that is not configured yet,
 //! or is down for all nodes, blocks nothing. Once ready, the speaker stays ready.
+//!
+//! For example, an upgrade breaks the session of n1, while n2 still has its own. The new speaker on n1 stays
+//! unready, so the rollout stops before it reaches n2. Each speaker lists its sessions in its NodeState object.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,6 +42,7 @@ const FIX: &str =
 pub(super) struct Startup {
     pub(super) node: NodeName,
     pub(super) node_states: Api<NodeState>,
+    /// Keeps the speaker unready until it is marked ready.
     pub(super) guard: Guard,
     /// Empty at first. The first change brings the list of peers.
     pub(super) snapshot: watch::Receiver<Arc<Snapshot>>,

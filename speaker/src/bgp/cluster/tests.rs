@@ -121,7 +121,7 @@ impl Fixture {
         let ports = SourcePorts {
             gateways: watch::Sender::default(),
             pods: watch::Sender::default(),
-            protection: watch::Sender::default(),
+            steered_services: watch::Sender::default(),
             routing: watch::Sender::default(),
             silent_peers: watch::Sender::default(),
             stances: watch::Sender::default(),
@@ -129,7 +129,7 @@ impl Fixture {
             route_metric: watch::Sender::default(),
             cluster: Mailbox::new(),
             router_socket: crate::socket::SocketPool::empty(),
-            pooled: watch::Sender::default(),
+            pool_addresses: watch::Sender::default(),
             reports: Mailbox::new(),
             observations: Mailbox::new(),
             state_requests: mpsc::channel(1).1,

@@ -3,6 +3,10 @@
 //! A *diagnosis* is a claim's `Announced` condition, which says why no node announces the VIP. The election knows
 //! only layer 2, but a claim that also uses BGP has one reason for both modes. The first combined reason is
 //! reported at once, and a later change only after it has lasted for [`DELAY`].
+//!
+//! For example, the election reports `NoInterface` for a VIP that BGP advertises. If the nodes with a session then
+//! become ineligible, this module reports `NoEligibleNode` 5 s later, which tells the controller that the routes
+//! are gone too.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

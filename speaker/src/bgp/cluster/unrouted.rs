@@ -50,6 +50,7 @@ impl Unrouted {
             let entry = known.unwrap_or_else(|| {
                 let condition = Condition::new(false, reason.as_str(), reason.message(*vip, &claim.pool));
                 let since = timestamp(&Time(clock::timestamp()));
+                // `begin` sets the condition's transition time.
                 (Instant::now() + DELAY, condition.begin(None, since).into())
             });
             self.0.insert(*vip, entry);

@@ -1,4 +1,7 @@
 //! Builds the election's cluster state from the flags and the peers that gossip has found.
+//!
+//! The election normally reads Nodes and claims from the API server, which the control plane VIP cannot depend on.
+//! Here every peer becomes a Ready Node, and the local API server's health takes the place of the service proxy's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -37,12 +40,14 @@ pub(super) struct Candidacy {
 #[derive(Debug)]
 pub(super) struct Cluster {
     node: NodeName,
+    /// The values of `--interface`.
     patterns: Vec<String>,
     /// When [`TAKE_OVER_DELAY`] ends; `None` without `--take-over`.
     take_over_at: Option<Time>,
     /// Every peer since the start, so that the election remembers the MAC addresses of one that is cut off.
     peers: BTreeSet<NodeName>,
     gossip_address: Option<IpAddr>,
+    /// When the search for peers ends; `None` afterward. Until then the state is marked incomplete.
     discovering_until: Option<Time>,
 }
 

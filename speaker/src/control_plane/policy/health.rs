@@ -1,9 +1,8 @@
 //! Decides from the checks of the local API server whether this node should own a VIP, and paces a planned move.
 //!
 //! A move resets the connections of the old owner. That node therefore first holds new connections back by dropping
-//! their
-//! SYNs, so that the requests in flight can finish. The clients retransmit after 1 s (RFC 6298 section 2.1), when the
-//! new owner answers.
+//! their SYNs, so that the requests in flight can finish. The clients retransmit after 1 s (RFC 6298 section 2.1),
+//! when the new owner answers.
 //!
 //! ```text
 //!                       a healthy peer        owner
@@ -13,6 +12,12 @@
 //! ```
 //!
 //! A successful check leads from every state to `Healthy`. An owner whose API server has exited drains at once.
+//!
+//! A *standby* is a node that owns no VIP, and a *successor* is a healthy peer that could take over.
+//!
+//! For example, the owner's checks start to fail while a peer is healthy. The owner stays `Healthy` for 1 s after
+//! its last success, passes through `NoSuccessor`, and is `Overdue` for 1.25 s. It then drains for 300 ms, and
+//! hands over.
 
 use std::time::Duration;
 
@@ -191,6 +196,7 @@ impl Health {
         // A standby has nothing to drain or hand over.
         let if_owner = |state| if is_owner { state } else { Unhealthy };
         Some(match self.state {
+            // An API server that has exited will not recover soon, so skip the waits.
             Healthy { .. } | NoSuccessor | Overdue { .. } if has_exited => {
                 if_owner(Draining { until: now + DRAIN })
             }
@@ -198,6 +204,7 @@ impl Health {
             NoSuccessor if has_successor => Overdue {
                 until: now + self.move_delay(now),
             },
+            // The successor has failed too. Call the move off, because this API server may recover first.
             Overdue { .. } | Draining { .. } | HandingOver { .. } if !has_successor && !has_exited => {
                 NoSuccessor
             }
@@ -205,6 +212,7 @@ impl Health {
             Draining { .. } if is_due => if_owner(HandingOver {
                 until: now + HANDOVER,
             }),
+            // `RECOVERY` is how long an owner waits for its predecessor to become healthy again.
             Unhealthy if has_successor => Lagging {
                 until: now + RECOVERY,
             },

@@ -7,6 +7,8 @@
 //! For example, the VM of n1 pauses for 2 s. n2 takes the VIP, and relays the segments of connections that it does
 //! not know to n1. When n1 is healthy again, n2 returns the VIP. Had n1 stayed silent for 5 s, n2 would have reset
 //! those connections.
+//!
+//! A *standby* is a node that does not own the VIP. The *epoch* is a counter that rises with each change of owner.
 
 use std::time::Duration;
 
@@ -44,7 +46,7 @@ pub(super) struct Previous {
     role: Role,
     /// The last epoch at which this node owned the VIP.
     epoch: u64,
-    /// This node has lost all peers and its API server.
+    /// This node hears no peer, and its own API server is failing.
     is_cut_off: bool,
 }
 
@@ -96,9 +98,12 @@ enum Progress {
 }
 
 impl Previous {
-    /// Records whether this node has lost all peers and its API server. The switch may then be down, and open the
-    /// previous owner's port last, so the wait starts over when this node hears a peer again. In each update, call
-    /// this before the other methods.
+    /// Records whether this node has lost all peers and its API server. In each update, call this before the other
+    /// methods.
+    ///
+    /// The cause may be a rebooting switch, so the previous owner's silence proves nothing. The switch may also
+    /// bring that node's port up last. The wait is therefore extended until [`GRACE`] after this node's isolation
+    /// ends.
     pub(super) fn set_cut_off(&mut self, now: Time, is_cut_off: bool) {
         let was_cut_off = self.is_cut_off;
         self.is_cut_off = is_cut_off;
@@ -172,8 +177,8 @@ impl Previous {
         }
     }
 
-    /// Forgets the previous owner once its time is up. If this node is the owner, it then gets that node's name,
-    /// and should reset its connections. Call it when a presence changes, and at [`Self::poll_timeout`].
+    /// Forgets the previous owner once its time is up. On the VIP's owner, returns the forgotten node, whose
+    /// connections should now be reset. Call it when a presence changes, and at [`Self::poll_timeout`].
     pub(super) fn update(&mut self, now: Time, presence: impl Fn(&NodeName) -> Presence) -> Option<NodeName> {
         let node = self.node.as_mut()?;
         node.update(now, presence(&node.name));
@@ -184,7 +189,7 @@ impl Previous {
         self.is_owner().then_some(gone.name)
     }
 
-    /// Cancels the return of the VIP, because its clients belong to this node.
+    /// Cancels the return of the VIP to the previous owner. Its segments are still relayed.
     pub(super) const fn keep_vip(&mut self) {
         if let Some(node) = &mut self.node {
             node.owed = Owed::Segments;
@@ -200,8 +205,9 @@ impl Previous {
         Some((&node.name, node.progress != Progress::Healthy))
     }
 
-    /// Whether this owner may be the one that was silent. Clients can reach it again before gossip does, so it must
-    /// not reset the connections of its successor.
+    /// Whether this owner has just lost a peer, and may itself be the node that was unreachable. That peer has then
+    /// taken the VIP and accepted connections. Their segments can arrive here before gossip reveals the takeover,
+    /// and must not be answered with resets.
     pub(super) const fn is_contested(&self) -> bool {
         matches!(self.role, Role::Contested { .. })
     }

@@ -1,5 +1,9 @@
 //! Decides how this node handles the traffic of one VIP, and whether it should own it.
 //!
+//! For example, the owner n1 falls silent and this node takes the control plane VIP. n1 may only have paused, so
+//! this node *relays* to it: it passes on the TCP segments of connections that it does not know. If n1 recovers in
+//! time, it gets the VIP back. Otherwise it is *abandoned*, and its connections are reset.
+//!
 //! Two terms concern a migration from kube-vip or keepalived:
 //! - A *legacy owner* is a node on whose interface that program has put the VIP.
 //! - An *unmapped port* is one on which a program such as HAProxy listens on the VIP itself. It works only on a
@@ -40,12 +44,14 @@ pub(crate) struct Local {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Handling {
     pub(crate) is_owner: bool,
+    /// Whether to accept, hold back or reset connections, which follows from the local API server's health.
     pub(crate) phase: Phase,
+    /// Set while the owner must not reset the connections that it does not know.
     pub(crate) relay: Option<Relay>,
-    /// The previous owner, in the one update that stops waiting for it.
+    /// The previous owner, if this update has given up waiting for it. It is set only once, for the log.
     pub(crate) abandoned: Option<NodeName>,
-    /// Whether to try connecting to the unmapped ports. A legacy owner has left the gossip, and only that can tell
-    /// whether it still serves.
+    /// Whether to try connecting to the unmapped ports. This is set when a legacy owner's speaker is gone. HAProxy
+    /// may still be running on that node, and only a connection attempt can show that.
     pub(crate) probes_legacy_owner: bool,
 }
 
@@ -63,17 +69,19 @@ pub(super) struct Vip {
     node: NodeName,
     address: IpAddr,
     local: Local,
+    /// Tracks the previous owner, and how long to wait for it.
     previous: Previous,
     /// The live peers, and whether each owns the VIP.
     live: BTreeMap<NodeName, bool>,
     /// The last known address of each peer on the link.
-    peers: BTreeMap<NodeName, IpAddr>,
+    peer_addresses: BTreeMap<NodeName, IpAddr>,
     /// The peers that had the VIP on an interface when last heard. The VIP stays there while their speaker is down.
     legacy_owners: BTreeSet<NodeName>,
     /// When the legacy owners that have left the gossip count as dead.
     legacy_owners_expire_at: Option<Time>,
-    /// Whether the election has reported its peers yet. It takes unowned VIPs in the same step, so until then this
-    /// node must assume that there is a legacy owner.
+    /// Whether the election has reported its peers yet. Until then this node assumes that there is a legacy owner.
+    /// Waiting for the report would be too late, because the election takes unowned VIPs as soon as it knows its
+    /// peers.
     knows_peers: bool,
 }
 
@@ -85,35 +93,36 @@ impl Vip {
             local: Local::default(),
             previous: Previous::default(),
             live: BTreeMap::new(),
-            peers: BTreeMap::new(),
+            peer_addresses: BTreeMap::new(),
             legacy_owners: BTreeSet::new(),
             legacy_owners_expire_at: None,
             knows_peers: false,
         }
     }
 
+    /// Takes the latest observations and gossip members, and returns how to treat the VIP's packets.
     pub(super) fn update(&mut self, now: Time, local: Local, members: &Members, phase: Phase) -> Handling {
         self.local = local;
+        // `members.interfaces` has an entry for every live peer, even one that is still starting.
         let is_alone = members
             .interfaces
             .keys()
             .all(|peer| members.unresponsive.contains(peer));
-        self.previous
-            .set_cut_off(now, is_alone && phase == Phase::Failing);
+        // A node that hears no peer, and whose API server fails too, has probably lost its own network. It must
+        // not hold the silence against the previous owner.
+        let is_cut_off = is_alone && phase == Phase::Failing;
+        self.previous.set_cut_off(now, is_cut_off);
         self.previous
             .set_announcement(now, &self.node, self.local.announcement.as_ref());
         self.follow_peers(now, members);
-        self.expire_legacy_owners(now, is_alone && phase != Phase::Serving);
+        // Legacy owners get the same benefit of the doubt, in every phase but normal service.
+        let may_be_cut_off = is_alone && phase != Phase::Serving;
+        self.expire_legacy_owners(now, may_be_cut_off);
         if self.local.is_on_interface {
+            // This node is a legacy owner, whose kernel answers for the VIP anyway. Do not give the VIP back.
             self.previous.keep_vip();
         }
-        let abandoned = self
-            .previous
-            .update(now, |node| match members.speakers.get(node) {
-                Some(true) => Presence::Healthy,
-                _ if members.interfaces.contains_key(node) => Presence::Unready,
-                _ => Presence::Absent,
-            });
+        let abandoned = self.previous.update(now, |node| presence(members, node));
         Handling {
             is_owner: self.local.announcement.is_some(),
             phase,
@@ -126,12 +135,13 @@ impl Vip {
     fn relay(&self) -> Option<Relay> {
         if let Some((node, is_in_doubt)) = self.previous.relay() {
             return Some(Relay {
-                to: self.peers.get(node).copied(),
+                to: self.peer_addresses.get(node).copied(),
                 is_in_doubt,
             });
         }
         if self.previous.is_contested() {
-            // A lost peer may have accepted connections. Drop their segments instead of resetting them.
+            // This owner has just lost contact with a peer, which may have taken the VIP and accepted connections.
+            // A relay without a destination drops their segments instead of resetting them.
             return Some(Relay {
                 to: None,
                 is_in_doubt: true,
@@ -144,7 +154,8 @@ impl Vip {
     pub(super) fn can_deliver(&self) -> bool {
         let local = &self.local;
         let may_have_legacy_owner = !self.knows_peers || !self.legacy_owners.is_empty();
-        // A failover does not probe for other hosts, and would cut a legacy owner's unmapped ports off.
+        // In a failover, the election takes the VIP without checking whether another host answers for it. That
+        // would draw the clients away from a legacy owner, to a node where the unmapped ports do not work.
         let would_cut_off = !local.is_on_interface && local.has_unmapped_ports && may_have_legacy_owner;
         local.node_address.is_some() && !local.is_refused && !would_cut_off
     }
@@ -202,7 +213,7 @@ impl Vip {
             if let Some(own) = self.local.node_address
                 && let Some(address) = links::neighbor(interfaces, own, self.address)
             {
-                self.peers.insert(node.clone(), address);
+                self.peer_addresses.insert(node.clone(), address);
             }
             if links::has_address(interfaces, self.address) {
                 self.legacy_owners.insert(node.clone());
@@ -219,5 +230,18 @@ impl Vip {
                 self.previous.note_lost_peer(now, &node, was_owner);
             }
         }
+    }
+}
+
+/// The state of a peer according to gossip.
+fn presence(members: &Members, node: &NodeName) -> Presence {
+    let is_healthy = members.speakers.get(node).copied().unwrap_or(false);
+    let is_live = members.interfaces.contains_key(node);
+    if is_healthy {
+        Presence::Healthy
+    } else if is_live {
+        Presence::Unready
+    } else {
+        Presence::Absent
     }
 }

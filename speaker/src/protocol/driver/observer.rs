@@ -1,5 +1,8 @@
 //! Collects [`Observations`] for the NodeState, and passes them to the API thread once a second and when a peer
 //! joins.
+//!
+//! Observations consist of a *sample* of the speaker's current state, and the gossip events since the previous
+//! sample.
 
 use std::mem;
 use std::time::Duration;
@@ -25,6 +28,7 @@ pub(super) struct Observer {
 impl Observer {
     pub(super) fn event(&mut self, event: &Event) {
         match event {
+            // Make the next sample due at once.
             Event::MemberUp(_) => self.sample_at = Time::ZERO,
             Event::MemberDown(member, _, departure) => {
                 self.pending.departures.insert(member.clone(), *departure);

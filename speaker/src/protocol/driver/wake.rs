@@ -11,12 +11,18 @@ use crate::source::{ApiState, Ask};
 pub(super) enum Wake {
     /// A socket is readable or a timer is due.
     Turn,
+    /// The gossip keys were reloaded.
     Keys,
     ClusterState(ApiState),
+    /// An interface changed, or lost or regained its packet sockets.
     Interfaces,
+    /// The health of the node's service proxy changed.
     Proxy,
+    /// The state of the BGP sessions changed.
     Routing,
+    /// Other hosts were seen using or resolving a VIP.
     ObservedHosts(ObservedHosts),
+    /// A request for `/debug/state`.
     Ask(Ask),
     Shutdown,
 }

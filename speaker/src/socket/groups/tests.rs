@@ -111,7 +111,7 @@ fn more_groups_than_a_socket_can_hold_are_spread() {
 fn a_group_that_cannot_be_joined_is_returned_with_its_reason() {
     let mut groups = SolicitedNodeGroups::new(IfIndex(0x00ff_ffff));
     // Allow one join per batch: the first failure must not block the others.
-    groups.turn = Duration::ZERO;
+    groups.batch_budget = Duration::ZERO;
     let vips = || (0..10).map(|number| vip(0xcc, number));
     let refused = groups.join(vips());
     assert!(refused.keys().copied().eq(vips()), "there is no such interface");
@@ -126,10 +126,10 @@ fn rejoins_in_batches_after_new_groups_without_losing_memberships() {
     const OLD: u32 = 10;
     let mut groups = SolicitedNodeGroups::new(LOOPBACK);
     let old = || (0..OLD).map(|number| vip(0xdd, number));
-    groups.turn = Duration::MAX;
+    groups.batch_budget = Duration::MAX;
     assert!(groups.join(old()).is_empty());
     groups.join_again();
-    groups.turn = Duration::ZERO;
+    groups.batch_budget = Duration::ZERO;
     let new = vip(0xdd, OLD);
     for left in (0..=OLD as usize).rev() {
         let waiting = groups.join(old().chain([new]));

@@ -2,6 +2,9 @@
 //!
 //! Nothing is answered or announced while the watchdog is expired: the process has then stalled for so long that a
 //! peer may have taken its VIPs over.
+//!
+//! The *responder* is the state machine that interprets and builds the frames. A *foreign claim* is a frame in
+//! which another host uses one of this node's VIPs; it has nothing to do with an AddressClaim.
 
 use std::io;
 use std::sync::Arc;
@@ -45,8 +48,9 @@ impl Installed<'_> {
         if self.watchdog.is_expired() {
             self.discard(buffer);
         } else {
+            // Report the VIPs whose probing has finished or gone unanswered.
             while let Some(vip) = self.responder.poll_vacant(now) {
-                self.reports.report_vacant(&self.interface, vip);
+                self.reports.report_probe_end(&self.interface, vip);
             }
         }
         self.publish_counters();
@@ -71,7 +75,9 @@ impl Installed<'_> {
                 Err(error) => return Stop::of(error),
             };
             let queue = self.answer_batch(listen, buffer);
+            // Replies count against the rate limit of announcements.
             self.responder.pace_answers(self.now());
+            // Tell the election which VIPs clients have asked for.
             while let Some((vip, by)) = self.responder.poll_asked() {
                 self.reports.report_request(&self.interface, vip, by);
             }
@@ -88,7 +94,8 @@ impl Installed<'_> {
 
     /// Handles a DHCP broadcast that another component has received.
     pub(in super::super) fn handle_dhcp(&mut self, frame: &[u8]) -> Result<(), Stop> {
-        self.responder.set_pooled(Arc::clone(&self.pooled.borrow()));
+        self.responder
+            .set_pooled(Arc::clone(&self.pool_addresses.borrow()));
         let handled = self.responder.handle_frame(frame, PacketType::Broadcast);
         self.publish_counters();
         self.act_on(handled)
@@ -97,7 +104,8 @@ impl Installed<'_> {
     /// Reads and handles up to [`BATCH`] frames from one socket.
     fn answer_batch(&mut self, listen: Listen, buffer: &mut [u8]) -> Result<Queue, Stop> {
         if listen == Listen::Dhcp {
-            self.responder.set_pooled(Arc::clone(&self.pooled.borrow()));
+            self.responder
+                .set_pooled(Arc::clone(&self.pool_addresses.borrow()));
         }
         for _ in 0..BATCH {
             let received = match self.sockets.try_receive(listen, buffer) {
@@ -123,6 +131,7 @@ impl Installed<'_> {
             }
             let handled = self.responder.handle_frame(frame, received.packet_type);
             self.act_on(handled)?;
+            // A request that got a reply may also use another VIP as its sender address.
             if let Some(conflict) = self.responder.poll_sender_conflict() {
                 self.act_on(conflict)?;
             }
@@ -139,6 +148,7 @@ impl Installed<'_> {
                 let boottime = Time::from_origin(clock::boottime());
                 let is_handover = self.handovers.explains(boottime, claim.vip, claim.mac);
                 if is_handover {
+                    // Both nodes announce during a handover, so keep the frame out of the conflict counter.
                     self.responder.discount_foreign_claim();
                 }
                 let should_probe = self

@@ -17,7 +17,7 @@ fn mk_shared() -> Shared {
         plan: watch::channel(Arc::default()).1,
         interfaces: watch::channel(None).1,
         dhcp: None,
-        pooled: watch::channel(Arc::default()).1,
+        pool_addresses: watch::channel(Arc::default()).1,
         observations: Mailbox::new(),
     };
     let watchdog = Watchdog::new(Detection::default());

@@ -12,7 +12,7 @@ struct Fixture {
     collector: Collector,
     second: u64,
     nodes: BTreeMap<String, NodeInfo>,
-    pooled: AddressSet,
+    pool_addresses: AddressSet,
     kernel: KernelView,
     bgp: Vec<BgpSession>,
     sample: Sample,
@@ -47,13 +47,13 @@ impl Fixture {
             addresses: [ip(host)].into(),
             ..NodeInfo::default()
         };
-        let mut pooled = AddressSet::default();
-        pooled.insert("192.0.2.200-192.0.2.250".parse().unwrap());
+        let mut pool_addresses = AddressSet::default();
+        pool_addresses.insert("192.0.2.200-192.0.2.250".parse().unwrap());
         Self {
             collector: Collector::new("n1".into(), [ip(150)].into(), NodeReport::default()),
             second: 0,
             nodes: (1..=nodes).map(|host| (format!("n{host}"), node(host))).collect(),
-            pooled,
+            pool_addresses,
             kernel: KernelView {
                 node_ip: Some((ip(1), vec!["eth0".to_owned()])),
                 ..KernelView::default()
@@ -95,7 +95,7 @@ impl Fixture {
                     .map(|(name, node)| (name.as_str(), node))
                     .collect(),
                 patterns: BTreeSet::new(),
-                pooled: &self.pooled,
+                pool_addresses: &self.pool_addresses,
                 prefixes: Some(Prefixes::new()),
                 kernel: &self.kernel,
                 bgp: &self.bgp,
@@ -240,7 +240,7 @@ fn dhcp_conflict_ends_when_the_pool_shrinks_or_after_an_hour() {
     fixture.events.add_leased(ip(201));
     fixture.run(1);
     assert_eq!(fixture.faults(), ["DhcpConflict 192.0.2.200 192.0.2.201"]);
-    fixture.pooled.remove("192.0.2.200/32".parse().unwrap());
+    fixture.pool_addresses.remove("192.0.2.200/32".parse().unwrap());
     fixture.run(3599);
     assert_eq!(fixture.faults(), ["DhcpConflict 192.0.2.201"]);
     fixture.run(1);

@@ -18,7 +18,7 @@ use ferrolb_core::time::Time;
 use rand::RngExt as _;
 
 use crate::control_plane::Args;
-use crate::control_plane::policy::{Ballot, Check, Handling, Local, Phase, Policy};
+use crate::control_plane::policy::{Check, ElectionInput, Handling, Local, Phase, Policy};
 use crate::core_src::simulator::fixtures::mk_interface;
 use crate::core_src::simulator::gossip::{Datagram, Transport, mk_config, name};
 use crate::core_src::simulator::millis;
@@ -80,7 +80,7 @@ struct Program {
     plan: Arc<Plan>,
     members: Members,
     handlings: BTreeMap<IpAddr, Handling>,
-    ballot: Option<Ballot>,
+    election_input: Option<ElectionInput>,
     last_turn: Time,
     check_at: Time,
     update_at: Time,
@@ -125,7 +125,7 @@ impl Site {
             plan: Arc::default(),
             members: Members::default(),
             handlings: BTreeMap::new(),
-            ballot: None,
+            election_input: None,
             last_turn: now,
             check_at: now + self.net.rng.random_range(LAG..CHECK_INTERVAL),
             update_at: now,
@@ -156,7 +156,7 @@ impl Site {
     pub(super) fn set_carriers(&mut self, has_carrier: bool) {
         self.has_carrier = has_carrier;
         for program in self.programs.iter_mut().flatten() {
-            (program.ballot, program.update_at) = (None, self.net.now);
+            (program.election_input, program.update_at) = (None, self.net.now);
         }
     }
 
@@ -327,25 +327,30 @@ impl Site {
             (vip, local)
         });
         program.handlings = policy.update(now, &program.members, locals.collect());
-        let mut ballot = policy.ballot(now, true);
+        let mut election_input = policy.election_input(now, true);
         program.update_at = policy
             .poll_timeout()
             .map_or(program.check_at, |at| at.min(program.check_at));
         assert!(now < program.update_at, "the policy would spin: {policy:?}");
-        if program.ballot.as_ref() != Some(&ballot) {
+        if program.election_input.as_ref() != Some(&election_input) {
             println!(
                 "  {now:?} {node}: {:?} {:?}",
                 policy.health,
-                ballot.stances.values()
+                election_input.stances.values()
             );
-            program.ballot = Some(ballot.clone());
+            program.election_input = Some(election_input.clone());
             let mut link = interface(node);
             if self.holder() == Some(node) {
                 link.addresses.extend(VIPS.map(ipnet::IpNet::from));
             }
-            ballot.cluster.interfaces.extend(self.has_carrier.then_some(link));
-            program.speaker.set_stances(now, ballot.stances);
-            program.speaker.handle_cluster_state(now, ballot.cluster.into());
+            election_input
+                .cluster
+                .interfaces
+                .extend(self.has_carrier.then_some(link));
+            program.speaker.set_stances(now, election_input.stances);
+            program
+                .speaker
+                .handle_cluster_state(now, election_input.cluster.into());
         }
     }
 
