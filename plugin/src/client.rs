@@ -20,7 +20,7 @@ use anyhow::{Result, anyhow};
 use http::Uri;
 use kube::{Api, Resource};
 
-use self::kubeconfig::given;
+use self::kubeconfig::non_empty;
 use self::list::Watches;
 pub(crate) use self::list::{Parsed, Selector, Unreadable, parse};
 use self::proxy::Proxy;
@@ -58,7 +58,7 @@ impl Endpoint {
     /// Loads no credentials and sends no request.
     pub(crate) fn configured(flags: &Connection) -> Result<Self> {
         let settings = Settings::read(flags)?;
-        let origin = match (given(&flags.server), settings.cluster_name) {
+        let origin = match (non_empty(&flags.server), settings.cluster_name) {
             (Some(_), _) => "the flag --server".to_owned(),
             (None, Some(name)) => format!("the kubeconfig's cluster {name:?}"),
             (None, None) => "the pod's environment".to_owned(),
@@ -83,7 +83,7 @@ impl Client {
     /// Reads the kubeconfig and loads the credentials. Sends no request.
     pub(crate) async fn connect(flags: &Connection) -> Result<Self> {
         let settings = Settings::read(flags)?;
-        let proxy_url = given(&settings.cluster.proxy_url);
+        let proxy_url = non_empty(&settings.cluster.proxy_url);
         let proxy = Proxy::choose(&settings.server, proxy_url, |name| std::env::var(name).ok())?;
         Ok(Self {
             server: match &proxy {

@@ -1,4 +1,7 @@
 //! A problem, with the object that has it and the fix.
+//!
+//! Each finding has a [`Reason`], a stable code such as `NoEndpoints`. The *reason table* in `ferrolb_core` gives
+//! each code a default severity and a default fix.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -84,21 +87,33 @@ impl Finding {
     }
 }
 
-/// Removes duplicates and puts errors first. Within a severity, the causes of many other findings come first, and
-/// findings that lose no traffic last.
+/// The order of findings that have the same severity, from first to last.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    /// Likely to cause many of the other findings.
+    RootCause,
+    Ordinary,
+    /// A mistake that loses no traffic.
+    Harmless,
+    /// Says only that something could not be checked.
+    NotChecked,
+}
+
+/// Removes duplicates, and sorts by severity (errors first) and then by [`Rank`].
 pub(crate) fn sort(findings: &mut Vec<Finding>) {
     let mut seen = BTreeSet::new();
     findings.retain(|finding| seen.insert(finding.clone()));
     findings.sort_by_cached_key(|finding| {
         let rank = match (finding.severity, Reason::from_code(&finding.reason)) {
             (Severity::Error, Some(Reason::CrdsMissing | Reason::NotInstalled | Reason::NodeUnreachable)) => {
-                0
+                Rank::RootCause
             }
-            (_, Some(Reason::NodeNotReady)) => 0,
-            (_, Some(Reason::CrdOutdated | Reason::UnknownAnnotation)) => 2,
-            (_, Some(Reason::InvalidAnnotation | Reason::AnnotationIgnored)) => 2,
-            (_, Some(Reason::NotInstalled | Reason::CheckSkipped)) => 3,
-            _ => 1,
+            (_, Some(Reason::NodeNotReady)) => Rank::RootCause,
+            (_, Some(Reason::CrdOutdated | Reason::UnknownAnnotation)) => Rank::Harmless,
+            (_, Some(Reason::InvalidAnnotation | Reason::AnnotationIgnored)) => Rank::Harmless,
+            // As a warning, `NotInstalled` means that a workload of the chart was not found, and so not checked.
+            (_, Some(Reason::NotInstalled | Reason::CheckSkipped)) => Rank::NotChecked,
+            _ => Rank::Ordinary,
         };
         (finding.severity, rank)
     });

@@ -1,4 +1,8 @@
 //! Runs the controller's allocator on a snapshot, without making its API calls.
+//!
+//! The allocator is a state machine without I/O. It is given the snapshot's objects as if a controller had just
+//! started, and is then asked what it has decided for each Service. For example, `diff` runs it with a smaller pool
+//! to find the Services that would lose their address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -20,6 +24,7 @@ use crate::snapshot::Snapshot;
 #[derive(Debug)]
 pub(crate) struct Forecast {
     decisions: BTreeMap<ServiceKey, Decision>,
+    /// Which pool each address belongs to.
     pub(crate) layout: Layout,
     pub(crate) pool_statuses: BTreeMap<String, AddressPoolStatus>,
 }
@@ -28,6 +33,7 @@ pub(crate) struct Forecast {
 pub(crate) struct Decision {
     /// The addresses that the Service would get, IPv4 first.
     pub(crate) addresses: Vec<IpAddr>,
+    /// Why the Service's request would not be met.
     pub(crate) refusal: Option<Refusal>,
 }
 
@@ -67,6 +73,7 @@ impl Forecast {
         }
         let classes = snapshot.installation.classes();
         for object in snapshot.services.values() {
+            // Reduce the Service to the fields that the allocator reads, as the controller does.
             let projected = classes.project(object);
             let hints = service::hints(object, &projected);
             allocator.apply_hinted_service(projected, hints);
@@ -76,7 +83,8 @@ impl Forecast {
         let mut pool_statuses: BTreeMap<_, _> = pools
             .filter_map(|(name, pool)| Some((name.clone(), pool.status.clone()?)))
             .collect();
-        // The calls are never completed, so the allocator makes at most one per object and the loop ends.
+        // Collect the pool statuses from the API calls that the allocator wants to make. It waits for the result of
+        // a call before it makes another for the same object. No result is ever given, so the loop ends.
         while let Some((_, call)) = allocator.poll_call(now) {
             if let Call::PatchPool(patch) = call {
                 pool_statuses.insert(patch.name.to_string(), AddressPoolStatus::from(&patch.status));
@@ -153,6 +161,7 @@ impl Change {
 
 /// Which pool has which addresses.
 pub(crate) fn layout(snapshot: &Snapshot) -> Layout {
+    // A pool with `followPrefix` has its IPv6 addresses in the LAN's current prefix, not the one in its spec.
     let current = pools(snapshot).into_iter().map(|pool| {
         let prefix = snapshot
             .pools

@@ -1,4 +1,8 @@
 //! Applies the speakers' eligibility rules to a snapshot.
+//!
+//! The rules need each node's network interfaces (*links*), which its speaker reports in a NodeState object. For
+//! example, if a pool names `eth1` and n3 reports only `eth0`, n3 has the *obstacle* `NoInterface`. If n3 has no
+//! NodeState, it is assumed to have a suitable link, and only the other rules apply.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -45,7 +49,7 @@ impl<'a> Placement<'a> {
     /// The placement with the links that the nodes report. A node without a complete NodeState is assumed to have
     /// an interface that can announce.
     pub(crate) fn of(snapshot: &'a Snapshot) -> Self {
-        let reports = snapshot.states.current.iter();
+        let reports = snapshot.node_states.current.iter();
         let complete = reports.filter(|(_, report)| !report.network.truncated);
         let mut links = BTreeMap::new();
         for (node, report) in complete {
@@ -106,6 +110,7 @@ impl<'a> Placement<'a> {
 
     /// Why a node cannot announce an address. `None` if it is a candidate.
     pub(crate) fn obstacle(&self, address: IpAddr, node: &str) -> Option<Reason> {
+        // A made-up link that has the address, for a node whose links are unknown.
         let assumed = [Interface {
             index: IfIndex(1),
             name: "lan".to_owned(),
@@ -155,7 +160,7 @@ impl<'a> Placement<'a> {
     pub(crate) fn cut_off_link(&self, address: IpAddr, node: &str) -> Option<&str> {
         let names = self
             .snapshot
-            .states
+            .node_states
             .fault(node, FaultReason::NetworkUnreachable)?;
         let (link, _) = self.network_link(address, node)?;
         names.contains(&link.name).then_some(&link.name)
@@ -163,7 +168,8 @@ impl<'a> Placement<'a> {
 
     /// The link on which a node lacks the default route that another node has.
     pub(crate) fn unrouted_link(&self, family: Family, node: &str) -> Option<&str> {
-        let report = self.snapshot.states.current.get(node)?;
+        let report = self.snapshot.node_states.current.get(node)?;
+        // A default route through a tunnel or by policy routing is enough.
         let has_other_route = report
             .network
             .other_default_routes
@@ -177,10 +183,11 @@ impl<'a> Placement<'a> {
             .links
             .iter()
             .filter(|(peer, _)| self.snapshot.is_reachable(peer));
-        // Ask the peers first: without the route, the node may be unable to update its own NodeState.
+        // Ask the peers first, which learn of the loss by gossip. Without the route, the node may be unable to
+        // reach the API server, so its own NodeState still shows the route, on the very link that has lost it.
         let reports = live
             .clone()
-            .filter_map(|(peer, _)| self.snapshot.states.current.get(&**peer));
+            .filter_map(|(peer, _)| self.snapshot.node_states.current.get(&**peer));
         let mut reported = reports
             .filter_map(|report| report.gossip.unrouted.get(family.as_str()))
             .flatten();
@@ -189,6 +196,8 @@ impl<'a> Placement<'a> {
         {
             return Some(&link.name);
         }
+        // Otherwise find a peer's link with a default route that this node lacks, and return this node's link on
+        // that LAN.
         let peer_uplink = live
             .flat_map(|(_, links)| &links.usable)
             .find(|link| default_route::is_missing(family, own, [*link]))?;

@@ -28,7 +28,7 @@ use k8s_openapi::api::core::v1::Service;
 use kube::{Resource, ResourceExt};
 
 pub(crate) use self::claims::{of_claim, of_subnet};
-pub(crate) use self::installation::{absence, of_installation};
+pub(crate) use self::installation::{of_installation, of_missing_installation};
 use crate::finding::{self, Finding, Reason, Severity};
 use crate::forecast::{Decision, Forecast};
 use crate::output::list;
@@ -40,7 +40,7 @@ use crate::snapshot::{self, Snapshot, service_condition};
 /// addresses are left out.
 pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> {
     let mut findings = control_plane::check(snapshot, &snapshot.control_plane.addresses());
-    if let Some(finding) = absence(snapshot) {
+    if let Some(finding) = of_missing_installation(snapshot) {
         findings.push(finding);
         finding::sort(&mut findings);
         return findings;
@@ -93,8 +93,8 @@ pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> 
     }
     findings.extend(of_requests(snapshot, services()));
     let placement = Placement::of(snapshot);
-    let unexplained =
-        services().filter(|(_, service)| !networks::explains_step(snapshot, &placement, service));
+    let unexplained = services()
+        .filter(|(_, service)| !networks::explains_datapath_fallback(snapshot, &placement, service));
     findings.extend(datapath::check(unexplained));
     findings.extend(networks::check(snapshot, &placement));
     findings.extend_from_slice(&snapshot.skipped);
@@ -126,13 +126,13 @@ fn of_requests<'a>(
     findings
 }
 
-/// The problems on the path from these addresses to a Service's pods. `idle` is the severity of missing endpoints.
+/// The problems on the path from these addresses to a Service's pods.
 pub(crate) fn of_traffic(
     snapshot: &Snapshot,
     key: &ServiceKey,
     service: &Service,
     addresses: &[IpAddr],
-    idle: Severity,
+    no_endpoints_severity: Severity,
 ) -> Vec<Finding> {
     let is_assigned =
         service_condition(service, ADDRESS_ASSIGNED).is_some_and(|condition| condition.status == "True");
@@ -143,9 +143,13 @@ pub(crate) fn of_traffic(
         let message = format!("Its address {address} has no AddressClaim, so no node announces it.");
         Finding::new(Reason::NoOwner, format!("Service {key}"), message).with_fix(Reason::NotReconciled.fix())
     });
-    let found = unclaimed
-        .into_iter()
-        .chain(endpoints::check(snapshot, key, service, addresses, idle));
+    let found = unclaimed.into_iter().chain(endpoints::check(
+        snapshot,
+        key,
+        service,
+        addresses,
+        no_endpoints_severity,
+    ));
     found.chain(filters::check(snapshot, key, service)).collect()
 }
 
@@ -156,7 +160,8 @@ pub(crate) fn of_class(
     service: &Service,
     request: &ServiceRequest,
 ) -> Option<Finding> {
-    // If the settings are unknown, the controller's condition shows that it handles the class.
+    // The plugin assumes the default classes if it cannot read the controller's flags. A Service that has the
+    // controller's condition is handled, whatever that assumption says.
     if request.eligibility != Eligibility::ForeignClass
         || service_condition(service, ADDRESS_ASSIGNED).is_some()
     {

@@ -1,4 +1,8 @@
 //! Runs the speakers' BGP planner on a snapshot, to find the nodes that advertise each address.
+//!
+//! Speakers report their sessions, but not each route. The plugin therefore repeats their computation for every
+//! established session. For example, if n1 and n2 have sessions but only n1 has a pod of a Service with policy
+//! Local, n1 advertises the address and n2 *withholds* it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -24,6 +28,7 @@ pub(crate) struct Routing<'a> {
     /// The planner's inputs. They are empty without BGP.
     config: Config,
     cluster: ClusterState,
+    /// Whether each node's speaker is healthy.
     speakers: Speakers,
 }
 
@@ -58,9 +63,9 @@ impl<'a> Routing<'a> {
             snapshot.is_reachable(node)
                 && faults
                     .iter()
-                    .all(|fault| snapshot.states.fault(node, *fault).is_none())
+                    .all(|fault| snapshot.node_states.fault(node, *fault).is_none())
         };
-        let nodes = snapshot.states.current.keys().map(String::as_str);
+        let nodes = snapshot.node_states.current.keys().map(String::as_str);
         let speakers: Speakers = nodes
             .map(|node| (NodeName::from(node), is_healthy(node)))
             .collect();
@@ -122,7 +127,9 @@ impl<'a> Routing<'a> {
             .is_some_and(|nodes| nodes.contains(node))
     }
 
-    /// How a node serves an address. `obstacle` is why the node is no candidate on layer 2.
+    /// A node's role for an address, and why it sends no route if it does not. This collects the facts about the
+    /// node, and `ferrolb_core::serving` draws the conclusion. `obstacle` is why the node is no candidate on layer
+    /// 2.
     pub(crate) fn serving(&self, ip: IpAddr, name: &str, obstacle: Option<Reason>) -> Serving {
         let snapshot = self.snapshot;
         let mut node = Node::default();

@@ -50,7 +50,7 @@ pub(crate) struct Snapshot {
     pub(crate) services: BTreeMap<ServiceKey, Service>,
     pub(crate) pools: BTreeMap<String, AddressPool>,
     pub(crate) claims: BTreeMap<IpAddr, AddressClaim>,
-    /// Pools and claims that an older schema admitted.
+    /// Pools and claims that could not be parsed, for example because an older schema admitted them.
     pub(crate) unreadable: Vec<Unreadable>,
     pub(crate) nodes: BTreeMap<String, Node>,
     pub(crate) namespaces: BTreeMap<String, Labels>,
@@ -58,11 +58,14 @@ pub(crate) struct Snapshot {
     pub(crate) terminating: BTreeSet<String>,
     /// The EndpointSlices of each Service. `None` until they are read.
     pub(crate) slices: Option<BTreeMap<ServiceKey, Vec<Slice>>>,
+    /// FerroLB's own workloads and pods.
     pub(crate) installation: Installation,
-    pub(crate) states: NodeStates,
+    /// What each speaker reports about its node, in its NodeState object.
+    pub(crate) node_states: NodeStates,
     pub(crate) bgp: Bgp,
     /// The NetworkPolicies of each namespace. Only [`Self::read_all`] sets this and the following fields.
     pub(crate) policies: BTreeMap<String, Vec<NetworkPolicy>>,
+    /// What the Leases show, such as whether FerroLB still runs.
     pub(crate) health: Health,
     pub(crate) control_plane: ControlPlane,
     /// A warning for each optional resource that could not be listed.
@@ -116,8 +119,8 @@ impl Snapshot {
             snapshot.add_claim(claim);
         }
         match states {
-            Ok(states) => snapshot.states = NodeStates::of(&snapshot, states.into_iter().flatten()),
-            Err(error) => snapshot.states.skipped = Some(Finding::skipped("NodeStates", &error)),
+            Ok(states) => snapshot.node_states = NodeStates::of(&snapshot, states.into_iter().flatten()),
+            Err(error) => snapshot.node_states.skipped = Some(Finding::skipped("NodeStates", &error)),
         }
         Ok(snapshot)
     }
@@ -132,7 +135,7 @@ impl Snapshot {
             ControlPlane::list(client),
         );
         let mut snapshot = snapshot?;
-        snapshot.skipped.extend(snapshot.states.skipped.take());
+        snapshot.skipped.extend(snapshot.node_states.skipped.take());
         if let Some(slices) = snapshot.optional("Endpoints", slices) {
             snapshot.add_slices(slices);
         }
@@ -245,11 +248,11 @@ impl Snapshot {
 
     /// The node that a claim's status names.
     pub(crate) fn owner(&self, address: IpAddr) -> Option<&str> {
-        Some(&self.announcement(address)?.node)
+        Some(&self.owner_details(address)?.node)
     }
 
     /// The owner in a claim's status, unless that is left over from speakers that are gone.
-    pub(crate) fn announcement(&self, address: IpAddr) -> Option<&ClaimOwner> {
+    pub(crate) fn owner_details(&self, address: IpAddr) -> Option<&ClaimOwner> {
         if self.health.is_stopped {
             return None;
         }
@@ -273,7 +276,7 @@ impl Snapshot {
 
     /// Whether a node's speaker announces addresses, but stays unready for a BGP session.
     pub(crate) fn awaits_session(&self, node: &str) -> bool {
-        let report = self.states.current.get(node);
+        let report = self.node_states.current.get(node);
         report.is_some_and(|report| node_states::awaits_session(self, node, report))
     }
 
@@ -284,7 +287,7 @@ impl Snapshot {
 
     /// The settings that a node's speaker reports, or else the settings of the speakers' DaemonSet.
     pub(crate) fn node_rules(&self, node: &str) -> NodeRules {
-        match self.states.current.get(node) {
+        match self.node_states.current.get(node) {
             Some(report) => NodeRules {
                 drains_cordoned: report.settings.drain_cordoned,
                 ignores_exclude_label: report.settings.ignore_exclude_label,
@@ -295,7 +298,7 @@ impl Snapshot {
 
     /// The InternalIPs that a node's speaker or proxy finds on none of its interfaces.
     pub(crate) fn lost_addresses(&self, node: &str) -> BTreeSet<IpAddr> {
-        let reported = self.states.fault(node, FaultReason::NodeAddressMissing);
+        let reported = self.node_states.fault(node, FaultReason::NodeAddressMissing);
         let reported = reported.into_iter().flatten().flat_map(|text| text.parse());
         let of_proxy = self.health.lost_addresses.get(node).into_iter().flatten();
         of_proxy.copied().chain(reported).collect()
@@ -311,7 +314,7 @@ impl Snapshot {
     /// Whether no speaker hears a node, or the node has lost its InternalIP of this family.
     pub(crate) fn is_unreachable(&self, node: &str, family: Family) -> bool {
         let mut lost = self.lost_addresses(node).into_iter();
-        self.states.silent.contains_key(node) || lost.any(|address| Family::of(address) == family)
+        self.node_states.silent.contains_key(node) || lost.any(|address| Family::of(address) == family)
     }
 }
 

@@ -13,7 +13,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
 use super::exec;
-use super::kubeconfig::{AuthProvider, Cluster, User, given, load};
+use super::kubeconfig::{AuthProvider, Cluster, User, load, non_empty};
 
 /// How long a token from a file is used before the file is read again. The kubelet replaces a pod's token file
 /// while a long command such as `ui` runs.
@@ -61,10 +61,10 @@ impl Credentials {
             Err(_) if stored.certificate.is_some() => return Ok(stored),
             result => result?,
         };
-        let token = given(&status.token);
-        let key = given(&status.client_key_data);
+        let token = non_empty(&status.token);
+        let key = non_empty(&status.client_key_data);
         let authorization = token.map(bearer).transpose()?;
-        let certificate = match given(&status.client_certificate_data) {
+        let certificate = match non_empty(&status.client_certificate_data) {
             // A certificate without its key is an error only if there is no token to use instead.
             Some(chain) if key.is_some() || token.is_none() => {
                 Some(certificate(chain.as_bytes(), key.unwrap_or_default().as_bytes())?)
@@ -90,8 +90,8 @@ fn authorization(user: &User) -> Result<Option<HeaderValue>> {
     let file = user.token_file.as_ref().map(|path| {
         fs::read_to_string(path).with_context(|| format!("cannot read tokenFile {}", path.display()))
     });
-    let name = given(&user.username);
-    if let (Some(name), Some(password)) = (name, given(&user.password)) {
+    let name = non_empty(&user.username);
+    if let (Some(name), Some(password)) = (name, non_empty(&user.password)) {
         return basic(name, password).map(Some);
     }
     if let Some(Ok(token)) = &file
@@ -99,7 +99,7 @@ fn authorization(user: &User) -> Result<Option<HeaderValue>> {
     {
         return bearer(token).map(Some);
     }
-    if let Some(token) = given(&user.token) {
+    if let Some(token) = non_empty(&user.token) {
         return bearer(token).map(Some);
     }
     if let Some(Err(error)) = file {
@@ -117,7 +117,7 @@ fn authorization(user: &User) -> Result<Option<HeaderValue>> {
 
 /// The token that kubectl last stored for `oidc`, the only auth provider that kubectl still has.
 fn id_token(provider: &AuthProvider) -> Result<&str> {
-    let name = given(&provider.name).unwrap_or_default();
+    let name = non_empty(&provider.name).unwrap_or_default();
     ensure!(
         name == "oidc",
         "the auth-provider {name:?} is not supported. Use an exec credential plugin"
@@ -125,7 +125,7 @@ fn id_token(provider: &AuthProvider) -> Result<&str> {
     let token = provider
         .config
         .as_ref()
-        .and_then(|config| given(config.get("id-token")?));
+        .and_then(|config| non_empty(config.get("id-token")?));
     token.context("the oidc auth-provider has no id-token. Run any kubectl command to get one")
 }
 

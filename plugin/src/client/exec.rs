@@ -11,7 +11,7 @@ use kube::config::{ExecAuthCluster, ExecInteractiveMode};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::kubeconfig::{Cluster, Exec, given};
+use super::kubeconfig::{Cluster, Exec, non_empty};
 
 /// The cluster's extension that configures the plugin.
 const EXTENSION: &str = "client.authentication.k8s.io/exec";
@@ -59,7 +59,7 @@ pub(super) fn run(plugin: &Exec, cluster: &Cluster) -> Result<Status> {
         .args(plugin.args.iter().flatten())
         .envs(variables.filter_map(|variable| {
             Some((
-                given(&variable.name)?,
+                non_empty(&variable.name)?,
                 variable.value.as_deref().unwrap_or_default(),
             ))
         }))
@@ -71,7 +71,7 @@ pub(super) fn run(plugin: &Exec, cluster: &Cluster) -> Result<Status> {
         })
         .stderr(Stdio::inherit())
         .output();
-    let output = output.with_context(|| match given(&plugin.install_hint) {
+    let output = output.with_context(|| match non_empty(&plugin.install_hint) {
         Some(hint) => format!(
             "cannot start {name} ({})",
             hint.split_whitespace().collect::<Vec<_>>().join(" ")
@@ -83,8 +83,8 @@ pub(super) fn run(plugin: &Exec, cluster: &Cluster) -> Result<Status> {
     let status = credential.map(|credential| credential.status);
     status
         .filter(|status| {
-            given(&status.token)
-                .or(given(&status.client_certificate_data))
+            non_empty(&status.token)
+                .or(non_empty(&status.client_certificate_data))
                 .is_some()
         })
         .with_context(|| format!("{name} did not print an ExecCredential with a token or a certificate"))
@@ -109,7 +109,7 @@ fn with_windows_extension(program: &Path) -> Option<PathBuf> {
 /// The cluster's details, for a plugin with `provideClusterInfo`.
 fn describe(cluster: &Cluster) -> Result<ExecAuthCluster> {
     let mut extensions = cluster.extensions.iter().flatten();
-    let extension = extensions.find(|entry| given(&entry.name) == Some(EXTENSION));
+    let extension = extensions.find(|entry| non_empty(&entry.name) == Some(EXTENSION));
     Ok(ExecAuthCluster {
         server: cluster.server.clone(),
         insecure_skip_tls_verify: cluster.insecure_skip_tls_verify,

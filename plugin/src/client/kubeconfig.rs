@@ -142,8 +142,8 @@ impl Kubeconfig {
                 .filter(|path| !path.as_os_str().is_empty())
                 .map(|path| directory.join(path));
         };
-        self.current_context = given(&self.current_context)
-            .or(given(&document.current_context))
+        self.current_context = non_empty(&self.current_context)
+            .or(non_empty(&document.current_context))
             .map(str::to_owned);
         for Entry { name, context, .. } in document.contexts.into_iter().flatten() {
             self.contexts
@@ -203,13 +203,13 @@ fn parse(mut bytes: &[u8]) -> Result<Vec<Document>> {
 }
 
 /// The value, unless it is empty.
-pub(super) fn given(value: &Option<String>) -> Option<&str> {
+pub(super) fn non_empty(value: &Option<String>) -> Option<&str> {
     value.as_deref().filter(|text| !text.is_empty())
 }
 
 /// The content of the field `NAME-data`, or else of the file in the field `NAME`.
 pub(super) fn load(name: &str, data: &Option<String>, file: &Option<PathBuf>) -> Result<Option<Vec<u8>>> {
-    if let Some(data) = given(data) {
+    if let Some(data) = non_empty(data) {
         let decoded = BASE64_STANDARD
             .decode(data.split_whitespace().collect::<String>())
             .ok();
@@ -227,7 +227,7 @@ impl User {
     pub(super) fn gcp(&self) -> Option<&AuthProvider> {
         self.auth_provider
             .as_ref()
-            .filter(|provider| given(&provider.name) == Some("gcp"))
+            .filter(|provider| non_empty(&provider.name) == Some("gcp"))
     }
 }
 

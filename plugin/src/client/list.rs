@@ -1,4 +1,7 @@
 //! Paged lists, which watches can keep up to date.
+//!
+//! Most commands list each resource once. `ui` asks for the same lists about once a second, so its client keeps a
+//! watch open after the first list, and answers later calls from that watch's store.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -158,7 +161,9 @@ impl Client {
             && !watches.borrow().contains_key(&key)
         {
             watches.borrow_mut().insert(key.clone(), Some(store.clone()));
-            // After an error the next caller lists again, and so gets either current objects or the cause.
+            // A failed watch is forgotten, so the next caller lists again and gets either current objects or the
+            // error. If watching is forbidden, the entry becomes `None`, so that no later caller starts another
+            // watch.
             let on_error = move |error| match error {
                 kube::Error::Api(status) if status.code == 403 => watches.borrow_mut().insert(key, None),
                 _ => watches.borrow_mut().remove(&key),

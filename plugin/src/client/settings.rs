@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use http::Uri;
 use secrecy::{ExposeSecret, SecretString};
 
-use super::kubeconfig::{Cluster, Kubeconfig, User, given};
+use super::kubeconfig::{Cluster, Kubeconfig, User, non_empty};
 use crate::args::Connection;
 use crate::output::list;
 
@@ -29,19 +29,24 @@ impl Settings {
             .as_deref()
             .filter(|path| !path.as_os_str().is_empty());
         let mut file = Kubeconfig::read(explicit)?;
-        let name = given(&flags.context).or(given(&file.current_context));
+        let name = non_empty(&flags.context).or(non_empty(&file.current_context));
         let context = take(&mut file.contexts, "context", name, None)?;
         let mut cluster = take(
             &mut file.clusters,
             "cluster",
-            given(&flags.cluster),
-            given(&context.cluster),
+            non_empty(&flags.cluster),
+            non_empty(&context.cluster),
         )?;
-        let mut user = take(&mut file.users, "user", given(&flags.user), given(&context.user))?;
-        let mut namespace = given(&flags.namespace)
-            .or(given(&context.namespace))
+        let mut user = take(
+            &mut file.users,
+            "user",
+            non_empty(&flags.user),
+            non_empty(&context.user),
+        )?;
+        let mut namespace = non_empty(&flags.namespace)
+            .or(non_empty(&context.namespace))
             .map(str::to_owned);
-        let is_in_cluster = given(&flags.server).or(given(&cluster.server)).is_none();
+        let is_in_cluster = non_empty(&flags.server).or(non_empty(&cluster.server)).is_none();
         if is_in_cluster {
             let pod = kube::Config::incluster().ok().with_context(|| match name {
                 Some(name) => {
@@ -62,11 +67,13 @@ impl Settings {
         }
         override_cluster(&mut cluster, flags);
         override_user(&mut user, flags)?;
-        let server = server_url(given(&cluster.server).unwrap_or_default())?;
-        // Credentials are sent in the clear only if the kubeconfig asks for it, and not after a typo in a flag.
-        let has_scheme = given(&cluster.server).is_some_and(|url| url.contains("://"));
+        let server = server_url(non_empty(&cluster.server).unwrap_or_default())?;
+        // Send credentials over plain HTTP only if the kubeconfig spells out `http://`. A missing scheme, or plain
+        // HTTP in `--server`, may be a typo. In that case, keep only the impersonation settings, which are not
+        // secret.
+        let has_scheme = non_empty(&cluster.server).is_some_and(|url| url.contains("://"));
         let is_plain = server.scheme_str() == Some("http");
-        if is_plain && (given(&flags.server).is_some() || !has_scheme) {
+        if is_plain && (non_empty(&flags.server).is_some() || !has_scheme) {
             user = User {
                 as_user: user.as_user,
                 as_uid: user.as_uid,
@@ -76,11 +83,11 @@ impl Settings {
             };
         }
         Ok(Self {
-            prefers_direct: (is_in_cluster || is_plain) && given(&cluster.proxy_url).is_none(),
+            prefers_direct: (is_in_cluster || is_plain) && non_empty(&cluster.proxy_url).is_none(),
             server,
             cluster,
-            cluster_name: given(&flags.cluster)
-                .or(given(&context.cluster))
+            cluster_name: non_empty(&flags.cluster)
+                .or(non_empty(&context.cluster))
                 .map(str::to_owned),
             user,
             namespace: namespace.unwrap_or_else(|| "default".to_owned()),
@@ -123,11 +130,11 @@ fn override_from_environment(cluster: &mut Cluster, user: &mut User) {
 }
 
 fn override_cluster(cluster: &mut Cluster, flags: &Connection) {
-    if let Some(server) = given(&flags.server) {
+    if let Some(server) = non_empty(&flags.server) {
         cluster.server = Some(server.to_owned());
         cluster.tls_server_name = None;
     }
-    if let Some(name) = given(&flags.tls_server_name) {
+    if let Some(name) = non_empty(&flags.tls_server_name) {
         cluster.tls_server_name = Some(name.to_owned());
     }
     if flags.certificate_authority.is_some() || flags.insecure_skip_tls_verify == Some(true) {
@@ -143,7 +150,7 @@ fn override_user(user: &mut User, flags: &Connection) -> Result<()> {
     let expose =
         |secret: &Option<SecretString>| secret.as_ref().map(|secret| secret.expose_secret().to_owned());
     let token = expose(&flags.token);
-    if given(&token).is_some() {
+    if non_empty(&token).is_some() {
         user.token = token;
         user.token_file = None;
         user.username = None;
@@ -164,7 +171,7 @@ fn override_user(user: &mut User, flags: &Connection) -> Result<()> {
         (&mut user.as_user, &flags.as_user),
         (&mut user.as_uid, &flags.as_uid),
     ] {
-        *field = given(flag).or(given(field)).map(str::to_owned);
+        *field = non_empty(flag).or(non_empty(field)).map(str::to_owned);
     }
     if !flags.as_group.is_empty() {
         user.as_groups = Some(flags.as_group.clone());

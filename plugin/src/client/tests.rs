@@ -132,7 +132,7 @@ async fn tolerates_missing_crds_and_optional_permissions() {
         _ => page(&[], ""),
     });
     let snapshot = Snapshot::read(&client).await.unwrap();
-    assert!(snapshot.lacks_crds && snapshot.states.skipped.is_some());
+    assert!(snapshot.lacks_crds && snapshot.node_states.skipped.is_some());
     assert_eq!(
         snapshot.installation.skipped.unwrap().message,
         "missing permission: no pods"

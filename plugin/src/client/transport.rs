@@ -27,7 +27,7 @@ use tower::{BoxError, ServiceBuilder, ServiceExt};
 
 use super::credentials::{self, Credentials};
 use super::gcp;
-use super::kubeconfig::given;
+use super::kubeconfig::non_empty;
 use super::proxy::{self, Proxy};
 use super::resolver::resolve;
 use super::settings::Settings;
@@ -172,7 +172,7 @@ impl Transport {
         if let Some(certificate) = credentials.certificate.clone() {
             tls.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(certificate));
         }
-        let connector = match given(&cluster.tls_server_name) {
+        let connector = match non_empty(&cluster.tls_server_name) {
             None => HttpsConnector::from((self.dialer.clone(), tls)),
             Some(name) => {
                 let parsed = ServerName::try_from(name.to_owned());

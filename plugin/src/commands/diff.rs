@@ -1,4 +1,9 @@
 //! `diff`: the effect that applying pools would have on Services.
+//!
+//! The command copies the cluster's snapshot, puts the new pools into the copy, and compares the two. A
+//! [`Forecast`] predicts which addresses the controller would allocate, and a [`Placement`] which nodes could
+//! announce them. For example, shrinking a pool can give a Service another address, and a node selector that
+//! matches no node leaves its address unannounced.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -120,7 +125,7 @@ impl Diff {
             if old.decision(key).addresses != change.after && change.effect != Effect::Unchanged {
                 changes.push(change);
             } else if let Some(address) = current.iter().find(|address| loses_announcement(**address)) {
-                let cause = if before.exports(*address).is_empty() && after.address(*address).has_layer2 {
+                let cause = if before.bgp_exports(*address).is_empty() && after.address(*address).has_layer2 {
                     "The pool's layer2 entries select no node that could announce it"
                 } else {
                     "Neither a BGPAdvertisement nor a layer2 entry would announce it"
@@ -142,8 +147,9 @@ impl Diff {
     }
 }
 
+/// Whether the address is configured to reach a BGP peer, or some node could announce it on layer 2.
 fn is_served(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr) -> bool {
-    !snapshot.exports(address).is_empty() || placement.has_candidate(address)
+    !snapshot.bgp_exports(address).is_empty() || placement.has_candidate(address)
 }
 
 /// Warns about interface patterns that a pool newly names. Their effect cannot be predicted, because a NodeState
@@ -188,6 +194,8 @@ fn reassign_claims(snapshot: &mut Snapshot) {
             };
             let mut entries = pool.spec.layer2_selectors();
             entries.retain(|(_, selectors)| selects(selectors, &key, service.labels()));
+            // Each Service in the claim lists the advertisements that apply to it. Keep the BGP ones, and replace
+            // the rest.
             holder.advertisements.retain(|name| bgp_name(name).is_some());
             holder
                 .advertisements

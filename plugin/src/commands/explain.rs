@@ -1,4 +1,7 @@
 //! `explain`: why a Service has its address, which node announces it, and how traffic reaches its pods.
+//!
+//! The report has the findings, a section per Service and a section per address. [`Placement`] tells which nodes
+//! can announce an address on layer 2, and [`Routing`] which nodes advertise it by BGP.
 
 mod check;
 mod nodes;
@@ -63,18 +66,21 @@ pub(super) struct Explanation {
 struct ServiceReport {
     service: String,
     addresses: Vec<IpAddr>,
+    /// When and why the controller changed the Service's address.
     #[serde(skip_serializing_if = "Option::is_none")]
     renumbered: Option<Renumbering>,
     request: String,
     ports: Vec<String>,
     #[serde(skip)]
     port_ranges: Vec<String>,
+    /// A sentence on how traffic gets to the pods.
     path: String,
     /// The nodes with a serving endpoint.
     endpoint_nodes: Vec<String>,
     /// The nodes in `endpoint_nodes` that cannot be reached at their InternalIP.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unreachable_nodes: Vec<String>,
+    /// Whether the Service would survive the loss of a node.
     #[serde(skip_serializing_if = "Option::is_none")]
     node_loss: Option<Survival>,
 }
@@ -94,12 +100,16 @@ struct AddressReport {
     state: String,
     owner: Option<ClaimOwner>,
     last_move: Option<ClaimMove>,
+    /// Why the owner is a node without any of the Service's pods, if it is.
     #[serde(skip_serializing_if = "Option::is_none")]
     away_from_pods: Option<String>,
+    /// Why the speakers are delaying a move of the address, if they are.
     #[serde(skip_serializing_if = "Option::is_none")]
     wait: Option<AddressWait>,
+    /// The result of the address check, in which other speakers test the address through its owner.
     #[serde(skip_serializing_if = "Option::is_none")]
     check: Option<CheckReport>,
+    /// What a ping to the address would show.
     #[serde(skip)]
     ping: Option<&'static str>,
     nodes: Vec<NodeReport>,
@@ -196,7 +206,8 @@ impl Explanation {
         }
         explanation.findings.extend_from_slice(&snapshot.skipped);
         finding::sort(&mut explanation.findings);
-        if let Some(finding) = problems::absence(snapshot) {
+        // If FerroLB does not run at all, the other findings are stale or only symptoms.
+        if let Some(finding) = problems::of_missing_installation(snapshot) {
             explanation.findings = vec![finding];
         }
         explanation
@@ -227,7 +238,7 @@ impl Explanation {
         findings.extend(problems::of_annotations(key, service, &projected));
         let traffic = problems::of_traffic(snapshot, key, service, &addresses, Severity::Error);
         findings.extend(traffic);
-        if !problems::networks::explains_step(snapshot, placement, service) {
+        if !problems::networks::explains_datapath_fallback(snapshot, placement, service) {
             findings.extend(problems::datapath::check([(key, service)]));
         }
         let mut unreachable_nodes = Vec::new();
@@ -263,11 +274,13 @@ impl Explanation {
         address: IpAddr,
     ) {
         let findings = &mut self.findings;
-        findings.extend(problems::bgp::around(snapshot, address));
+        findings.extend(problems::bgp::of_address(snapshot, address));
         findings.extend(problems::bgp::of_route(snapshot, routing, address));
         let claim = snapshot.claims.get(&address);
-        let in_layout = || Some(forecast::layout(snapshot).pool_of(address)?.to_string());
-        let pool = claim.and_then(|claim| claim.spec.pool.clone()).or_else(in_layout);
+        let containing_pool = || Some(forecast::layout(snapshot).pool_of(address)?.to_string());
+        let pool = claim
+            .and_then(|claim| claim.spec.pool.clone())
+            .or_else(containing_pool);
         if let Some((name, pool)) = pool.as_ref().and_then(|name| snapshot.pools.get_key_value(name)) {
             findings.extend(problems::of_pool(name, pool.status.as_ref()));
         }
@@ -285,7 +298,7 @@ impl Explanation {
             }
         }
         nodes.sort_by_key(|node| !node.role.serves());
-        let owner = snapshot.announcement(address);
+        let owner = snapshot.owner_details(address);
         findings.extend(problems::networks::of_address(snapshot, placement, address));
         self.addresses.push(AddressReport {
             address,
@@ -324,7 +337,9 @@ fn describe_state(claim: Option<&AddressClaim>, has_pool: bool) -> String {
 }
 
 fn sessions(snapshot: &Snapshot, addresses: &[IpAddr]) -> Vec<SessionReport> {
-    let exports = addresses.iter().flat_map(|address| snapshot.exports(*address));
+    let exports = addresses
+        .iter()
+        .flat_map(|address| snapshot.bgp_exports(*address));
     let peers: BTreeSet<_> = exports.map(|(_, peer)| peer.name.as_str()).collect();
     let is_unknown = snapshot.is_bgp_unknown() && addresses.iter().any(|address| snapshot.uses_bgp(*address));
     SessionReport::list(snapshot, |peer| is_unknown || peers.contains(peer))

@@ -4,6 +4,9 @@
 //! writes that as AddressPools and BGP objects, and the controller's allocator runs on the pools.
 //!
 //! The *cut-over* is the switch from the old product to FerroLB, which [`cut_over`] automates for MetalLB.
+//!
+//! For example, a Service has 192.0.2.10 from a MetalLB pool. If the allocator would give it the same address from
+//! the converted pool, the report lists it as unchanged. Otherwise it gets an `AddressChanges` finding.
 
 mod args;
 mod bgp;
@@ -63,6 +66,7 @@ struct Migration {
     pools: Vec<Value>,
     #[serde(skip)]
     bgp: Bgp,
+    /// Which of the Services' addresses the converted objects announce on layer 2, and which by BGP.
     #[serde(skip)]
     coverage: Coverage,
     /// The addresses that nothing announces between two steps of the cut-over.
@@ -122,6 +126,7 @@ impl Migration {
     fn of(product: &Product, source: &mut Source) -> Result<Self> {
         let mut config = (product.read)(source)?;
         let unknown_state = source.unknown_state();
+        // Where the nodes are on a pool's subnet, announce there instead of on all interfaces.
         subnets::narrow(&mut config.pools, &source.snapshot);
         let pool_object = source.objects.iter().find(|object| (product.has_pools)(object));
         let pool_object = pool_object.map(manifests::Manifest::describe);
@@ -150,6 +155,8 @@ impl Migration {
         let services = compare(product, &after, &forecast, &mut findings);
         let coverage = Coverage::of(&after, &forecast.layout, &bgp.config, &mut findings);
         let addresses = services.iter().flat_map(|change| &change.before).copied();
+        // An address has an outage if the old product must stop announcing it before FerroLB starts, as it always
+        // must with BGP. If that address leads to the API server, the user would be locked out.
         let interrupted = addresses
             .filter(|address| product.stops_first || coverage.is_bgp_only(*address))
             .collect();
@@ -259,7 +266,7 @@ fn compare(
     let errors = findings
         .iter()
         .filter(|finding| finding.severity == Severity::Error);
-    let has_cause: BTreeSet<_> = errors.map(|finding| finding.object.clone()).collect();
+    let objects_with_errors: BTreeSet<_> = errors.map(|finding| finding.object.clone()).collect();
     let mut changes = Vec::new();
     for (key, service) in &after.services {
         let eligibility = classes.project(service).request.eligibility;
@@ -270,7 +277,7 @@ fn compare(
             .collect();
         let object = format!("Service {key}");
         match eligibility {
-            Eligibility::Eligible if has_cause.contains(&object) => {}
+            Eligibility::Eligible if objects_with_errors.contains(&object) => {}
             Eligibility::Eligible if loses_address(&change) => {
                 let message = format!(
                     "It has {} and would get {}.",

@@ -1,4 +1,8 @@
 //! `drain`, `undrain` and `move`: set the annotations that speakers obey, and wait for the handovers.
+//!
+//! For example, `move web n2` *pins* the Service's address by setting `ferrolb.io/move-to: n2` on its claim, and
+//! polls until the claim names n2 as the owner. The plugin runs the speakers' eligibility rules first
+//! ([`Placement`]), so that it does not wait for a move that an *obstacle*, such as a missing interface, rules out.
 
 mod routes;
 
@@ -207,7 +211,8 @@ fn elsewhere(snapshot: &Snapshot, addresses: &[IpAddr], node: &str) -> Vec<IpAdd
         .collect()
 }
 
-/// The addresses that a drained node keeps.
+/// The addresses that a drained node keeps. Such a node remains a candidate only if no other node could serve the
+/// address.
 fn last_resort(snapshot: &Snapshot, node: &str) -> Vec<IpAddr> {
     let placement = Placement::of(snapshot);
     let stays = |address: &IpAddr| {
@@ -241,7 +246,7 @@ fn movable(snapshot: &Snapshot, target: &Target, node: &str) -> Result<Vec<IpAdd
             !snapshot.is_bgp_only(*address),
             "cannot move {address}: it uses only BGP, so it has no owner, and every eligible node advertises it. To keep traffic off a node, drain it or change the BGPAdvertisement's nodeSelectors"
         );
-        if let Some(reason) = snapshot.check_obstacle(*address, node) {
+        if let Some(reason) = snapshot.address_check_obstacle(*address, node) {
             bail!(
                 "cannot move {address} to {node} ({reason}): it has failed the address check. {} {}",
                 reason.meaning(),
@@ -263,8 +268,9 @@ fn timeout(address: IpAddr, wait: Wait) -> Finding {
     Finding::new(Reason::Timeout, format!("Address {address}"), message).with_fix(see_nodes(address))
 }
 
-/// The finding for an address that has not reached `node` in time. Only a new request takes effect at once. An
-/// address that was already pinned there returns after a hold-down.
+/// The finding for an address that has not reached `node` in time. Speakers obey a new pin at once. If the pin
+/// already existed, they first wait for a hold-down period against flapping, so the finding suggests a longer
+/// timeout.
 fn late_arrival(before: &Snapshot, address: IpAddr, node: &str, wait: Wait) -> Finding {
     let is_returning = pinned_to(before, address) == Some(node);
     let owner = match before.owner(address) {

@@ -92,7 +92,7 @@ impl Status {
             snapshot::holders(claim).any(|key| namespace.is_none_or(|namespace| key.namespace() == namespace))
         });
         let addresses = held.map(|(address, claim)| {
-            let owner = snapshot.announcement(*address);
+            let owner = snapshot.owner_details(*address);
             Address {
                 address: *address,
                 services: snapshot::holders(claim).map(|key| key.to_string()).collect(),

@@ -40,7 +40,7 @@ pub(crate) fn check(snapshot: &Snapshot) -> Vec<Finding> {
 }
 
 /// The findings of [`check`] that can concern one address.
-pub(crate) fn around(snapshot: &Snapshot, address: IpAddr) -> Vec<Finding> {
+pub(crate) fn of_address(snapshot: &Snapshot, address: IpAddr) -> Vec<Finding> {
     let Some(pool) = snapshot
         .claims
         .get(&address)
@@ -58,7 +58,7 @@ pub(crate) fn around(snapshot: &Snapshot, address: IpAddr) -> Vec<Finding> {
         };
     }
     let peers: BTreeSet<_> = snapshot
-        .exports(address)
+        .bgp_exports(address)
         .into_iter()
         .map(|(_, peer)| peer.name.as_str())
         .collect();
@@ -74,8 +74,8 @@ pub(crate) fn around(snapshot: &Snapshot, address: IpAddr) -> Vec<Finding> {
     findings
 }
 
-/// Reports a BGP-only address that all nodes with a session withhold. `of_claim` reports one without any session,
-/// and `NoEndpoints` one without pods.
+/// Reports a BGP-only address for which sessions are established, but no node sends a route. An address without any
+/// session, or without pods, is left to the checks of claims and endpoints.
 pub(crate) fn of_route(snapshot: &Snapshot, routing: &Routing<'_>, address: IpAddr) -> Option<Finding> {
     if !snapshot.is_bgp_only(address) || routing.lacks_endpoints(address) {
         return None;
@@ -100,14 +100,14 @@ pub(crate) fn of_route(snapshot: &Snapshot, routing: &Routing<'_>, address: IpAd
 /// Reports BGP-only pools inside the nodes' subnet. Hosts resolve the addresses of their own subnet by ARP or NDP,
 /// and do not send that traffic to the router.
 pub(crate) fn of_pools(snapshot: &Snapshot, is_wanted: impl Fn(&str) -> bool) -> Vec<Finding> {
-    let is_routed = |name: &str| {
+    let is_bgp_only = |name: &str| {
         let lacks_layer2 = snapshot
             .pools
             .get(name)
             .is_some_and(|pool| pool.spec.advertisements().is_empty());
         is_wanted(name) && lacks_layer2 && !snapshot.advertisements_of(name).is_empty()
     };
-    if !snapshot.pools.keys().any(|name| is_routed(name)) {
+    if !snapshot.pools.keys().any(|name| is_bgp_only(name)) {
         return Vec::new();
     }
     let lans: BTreeSet<IpNet> = snapshot
@@ -116,7 +116,7 @@ pub(crate) fn of_pools(snapshot: &Snapshot, is_wanted: impl Fn(&str) -> bool) ->
         .flat_map(|node| snapshot.lans(node))
         .collect();
     let layout = forecast::layout(snapshot);
-    let routed = layout.shares().filter(|(name, _)| is_routed(name.as_str()));
+    let routed = layout.shares().filter(|(name, _)| is_bgp_only(name.as_str()));
     let findings = routed.filter_map(|(name, share)| {
         let (address, lan) = lans.iter().find_map(|lan| {
             let range: AddressRange = lan.to_string().parse().ok()?;
@@ -174,8 +174,8 @@ fn of_peer(snapshot: &Snapshot, peer: &Peer) -> Vec<Finding> {
     findings
 }
 
-/// Reports nodes whose proxy does not steer the interface that they share with the router. The router's traffic
-/// arrives there, but the proxies do not know that.
+/// Reports nodes on which the datapath does not steer the interface that faces the router. `ferrolb-proxy` cannot
+/// report this itself, because it does not know where the router's traffic arrives.
 fn of_interface(snapshot: &Snapshot, peer: &Peer) -> Option<Finding> {
     let has_router = |subnet: &String| {
         subnet
@@ -184,7 +184,7 @@ fn of_interface(snapshot: &Snapshot, peer: &Peer) -> Option<Finding> {
     };
     let unsteered = snapshot.nodes_of(peer).into_iter().filter_map(|node| {
         let steered = snapshot.health.steered.get(node)?;
-        let links = snapshot.states.current.get(node)?.network.interfaces.iter();
+        let links = snapshot.node_states.current.get(node)?.network.interfaces.iter();
         let shared: Vec<_> = links.filter(|link| link.subnets.iter().any(has_router)).collect();
         let first = shared.first()?;
         (!shared.iter().any(|link| steered.contains(&link.name))).then(|| format!("{} of {node}", first.name))

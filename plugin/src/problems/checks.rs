@@ -1,4 +1,8 @@
 //! Reports the failures that the speakers' address check has found.
+//!
+//! In that check, other speakers test a VIP *through* a node, normally its owner, with ARP or NDP and then TCP. If
+//! the node is at fault, the VIP *avoids* it by moving to another candidate. Other failures, such as a closed port,
+//! would be the same on every node.
 
 use std::net::IpAddr;
 
@@ -41,6 +45,7 @@ pub(crate) fn of_failure(
 
     let mut diagnosis = Diagnosis::new(reason, address, node);
     diagnosis.port = check.port;
+    // Another node through which the same check succeeds, if there is one.
     diagnosis.passes_through = check
         .passes_through
         .as_deref()

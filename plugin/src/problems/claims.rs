@@ -1,4 +1,8 @@
 //! Finds addresses that clients cannot resolve to a node.
+//!
+//! The main evidence is the `Announced` condition of the address's claim. For example, if it is false with the
+//! reason `NoInterface`, the finding repeats its message and adds the interfaces that the nodes do have. A claim's
+//! *holders* are the Services that it is allocated to.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -17,7 +21,16 @@ use crate::snapshot::{self, Snapshot, claim_condition};
 /// The maximum number of names that a message lists.
 const MAX_NAMES: usize = 8;
 
-/// Reports the most specific reason why an address is not announced as it should be.
+/// Reports the most specific reason why an address is not announced as it should be. The first case that applies
+/// decides:
+///
+/// 1. Another host uses the address.
+/// 2. It was a node's own address, and no node has it any more.
+/// 3. It depends on BGP alone, so it needs routes rather than an owner.
+/// 4. It needs no layer 2 and is served otherwise, as by another program. That is no problem.
+/// 5. No `layer2` entry selects its Service.
+/// 6. The claim says that it is unannounced, or has no owner yet.
+/// 7. Its owner seems to be down.
 pub(crate) fn of_claim(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) -> Vec<Finding> {
     let is_allocated = !claim.spec.holders.is_empty();
     let object = describe(address, claim);
@@ -121,7 +134,8 @@ pub(super) fn describe(address: IpAddr, claim: &AddressClaim) -> String {
 
 /// Reports on an address that depends on BGP alone, by design or because layer 2 fails.
 fn of_routed(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) -> Option<Finding> {
-    // `of_route` runs the planner, which knows more than the condition.
+    // A BGP-only address with a session is left to `bgp::of_route`, which works out each node's routes and so finds
+    // a more exact cause than the claim's condition has.
     let has_session = snapshot
         .connected_nodes(address)
         .is_some_and(|nodes| !nodes.is_empty());
@@ -157,10 +171,10 @@ fn of_routed(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) -> Opti
 fn hint(snapshot: &Snapshot, claim: &AddressClaim, reason: &str) -> Option<String> {
     let installation = &snapshot.installation;
     match Reason::from_code(reason)? { Reason::NoInterface => {
-            let links = snapshot.states.current.values().flat_map(|report| &report.network.interfaces);
+            let links = snapshot.node_states.current.values().flat_map(|report| &report.network.interfaces);
             let names: BTreeSet<_> = links.map(|link| &link.name).collect();
             let names = short_list(&Vec::from_iter(&names), MAX_NAMES);
-            (!snapshot.states.current.is_empty())
+            (!snapshot.node_states.current.is_empty())
                 .then(|| format!("Choose among the nodes' interfaces, {names}. See kubectl get nodestates"))
         }
         Reason::NoSpeaker => installation.speakers().find(|pod| pod.is_ready).map(|pod| {

@@ -1,4 +1,7 @@
 //! Finds the problems of the control plane VIP, which works without the rest of FerroLB.
+//!
+//! That VIP is the API server's address. A pod on each control plane node takes part in electing its owner, and
+//! exposes its state as metrics, which the plugin has read into the snapshot.
 
 #[cfg(test)]
 mod tests;
@@ -128,6 +131,7 @@ fn ownership(control_plane: &ControlPlane, address: IpAddr) -> Option<Finding> {
             );
             Some(Finding::new(Reason::SeveralOwners, object, message).with_fix(gossip_fix()))
         }
+        // No pod is known to own the address, but one whose metrics could not be read might.
         None => {
             let message = "No node whose state is known announces this control plane address.";
             let is_any_known = control_plane

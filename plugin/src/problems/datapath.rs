@@ -32,6 +32,8 @@ pub(crate) fn check<'a>(services: impl IntoIterator<Item = (&'a ServiceKey, &'a 
         .collect()
 }
 
+/// Whether the reason in a Service's datapath condition is a problem. Masquerading is not, if the Service's
+/// annotation asks for it.
 fn is_unwanted(reason: &str, service: &Service) -> bool {
     match Reason::from_code(reason) {
         // The check of the endpoints reports this.

@@ -18,14 +18,14 @@ use crate::snapshot::service::{is_local, is_steered};
 /// The labels of the Services of Cilium's Gateways and Ingresses. Its Envoy serves them on every node, without endpoints.
 const CILIUM_ENVOY: [&str; 2] = ["io.cilium.gateway/owning-gateway", "cilium.io/ingress"];
 
-/// Reports the first problem with a Service's endpoints. The caller chooses `idle`, the severity of missing
-/// endpoints, since an application may be scaled to zero on purpose.
+/// Reports the first problem with a Service's endpoints. The caller chooses the severity of missing endpoints,
+/// since an application may be scaled to zero on purpose.
 pub(super) fn check(
     snapshot: &Snapshot,
     key: &ServiceKey,
     service: &Service,
     addresses: &[IpAddr],
-    idle: Severity,
+    no_endpoints_severity: Severity,
 ) -> Option<Finding> {
     let slices = snapshot.slices.as_ref()?.get(key).into_iter().flatten();
     let slices: Vec<_> = slices.collect();
@@ -50,7 +50,7 @@ pub(super) fn check(
 
     let mut families = addresses.iter().map(|address| Family::of(*address));
     missing
-        .map(|finding| finding.error_if(idle == Severity::Error))
+        .map(|finding| finding.error_if(no_endpoints_severity == Severity::Error))
         .or_else(|| families.find_map(|family| on_unreachable_nodes(snapshot, key, &slices, family)))
         .or_else(|| {
             addresses

@@ -95,10 +95,12 @@ fn of_policies(snapshot: &Snapshot, key: &ServiceKey, service: &Service) -> Opti
     let mut rules = Vec::new();
     for policy in snapshot.policies.get(key.namespace())? {
         let applies = restricts_ingress(policy, labels);
-        if applies == Some(true) {
+        let certainly_applies = applies == Some(true);
+        let may_apply = applies != Some(false);
+        if certainly_applies {
             isolating.push(policy.name_any());
         }
-        if applies != Some(false) {
+        if may_apply {
             rules.extend(policy.spec.iter().flat_map(|spec| spec.ingress.iter().flatten()));
         }
     }

@@ -13,7 +13,7 @@ use crate::snapshot::workload::Workload;
 const INSTALL: &str = "helm install ferrolb CHART -n ferrolb-system --create-namespace";
 
 /// Reports why FerroLB cannot work at all, if that is so. The status of its objects is then stale.
-pub(crate) fn absence(snapshot: &Snapshot) -> Option<Finding> {
+pub(crate) fn of_missing_installation(snapshot: &Snapshot) -> Option<Finding> {
     let installation = &snapshot.installation;
     let finding = |reason, message: &str, fix: &str| {
         Finding::new(reason, "Cluster", message).with_fix(format!("{fix}: {INSTALL}"))
@@ -37,6 +37,7 @@ pub(crate) fn absence(snapshot: &Snapshot) -> Option<Finding> {
         let fix = "Once it is gone, install FerroLB again, and the Services keep their addresses";
         finding(Reason::NotInstalled, &message, fix)
     } else if !snapshot.health.is_stopped {
+        // The remaining cases are those in which addresses are allocated, but no speaker is left.
         return None;
     } else if let Some(Workload { namespace, .. }) = installation.workload("controller") {
         let message = "FerroLB's speaker DaemonSet is gone, so no node announces any address.";
@@ -92,13 +93,18 @@ fn of_workload(snapshot: &Snapshot, workload: &Workload) -> Option<Finding> {
         .pods
         .iter()
         .filter(|pod| pod.component == workload.component);
-    let is_down = |pod: &Pod| snapshot.nodes.get(&pod.node).is_some_and(|node| !is_ready(node));
-    let down = BTreeSet::from_iter(pods.clone().filter(|pod| is_down(pod)).map(|pod| &pod.node));
+    let is_on_down_node = |pod: &Pod| snapshot.nodes.get(&pod.node).is_some_and(|node| !is_ready(node));
+    let down_nodes = BTreeSet::from_iter(
+        pods.clone()
+            .filter(|pod| is_on_down_node(pod))
+            .map(|pod| &pod.node),
+    );
+    // Pick one unready pod to name, preferably on a working node. Only such a pod counts as blocking a rollout.
     let unready = pods.filter(|pod| !pod.is_ready);
-    let unready = unready.max_by_key(|pod| (!is_down(pod), blame_order(pod)));
-    let blocker = unready.filter(|pod| !is_down(pod));
+    let unready = unready.max_by_key(|pod| (!is_on_down_node(pod), blame_order(pod)));
+    let blocker = unready.filter(|pod| !is_on_down_node(pod));
     // The rollout is blocked if the nodes that are down do not account for all outdated pods.
-    let is_blocked = usize::try_from(outdated).is_ok_and(|outdated| outdated > down.len());
+    let is_blocked = usize::try_from(outdated).is_ok_and(|outdated| outdated > down_nodes.len());
     let mut message = if ready == 0 || ready < desired {
         format!("{ready} of {desired} pods are ready.")
     } else {
@@ -125,7 +131,9 @@ fn of_workload(snapshot: &Snapshot, workload: &Workload) -> Option<Finding> {
             message += &format!(" {name} runs, but waits for a BGP session, which pauses an upgrade.");
             format!("Repair the session, or continue without it: {kubectl} delete pod {name}")
         }
-        Some(pod) if is_down(pod) => format!("Start node {}, or delete its Node if it is gone.", pod.node),
+        Some(pod) if is_on_down_node(pod) => {
+            format!("Start node {}, or delete its Node if it is gone.", pod.node)
+        }
         Some(pod) => advice(pod, &kubectl),
         None => format!(
             "See the cause with: {kubectl} describe {} {}",
@@ -140,8 +148,9 @@ fn of_workload(snapshot: &Snapshot, workload: &Workload) -> Option<Finding> {
     )
 }
 
-/// A sort key that is greatest for the unready pod that most likely has a fault of its own, rather than just
-/// waiting.
+/// A sort key that is greatest for the unready pod that most likely has a fault of its own. Least suspect is a pod
+/// that awaits its turn in a rollout, and then one that is still starting. Most suspect is one with a waiting
+/// reason such as `CrashLoopBackOff`.
 fn blame_order(pod: &Pod) -> [bool; 3] {
     [!pod.awaits_turn, !pod.is_starting(), !pod.waiting.is_empty()]
 }
@@ -179,10 +188,10 @@ mod tests {
     fn names_a_namespace_that_is_being_deleted() {
         let mut snapshot = healthy();
         snapshot.terminating.insert("other".to_owned());
-        assert_eq!(absence(&snapshot), None);
+        assert_eq!(of_missing_installation(&snapshot), None);
         snapshot.terminating.insert("system".to_owned());
         assert!(
-            absence(&snapshot)
+            of_missing_installation(&snapshot)
                 .unwrap()
                 .message
                 .contains("system is being deleted")

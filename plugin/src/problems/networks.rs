@@ -2,6 +2,10 @@
 //!
 //! A reply is asymmetric if it leaves by another interface than the request arrived on, so that a router may drop
 //! it. A node's *main* link is the one with its InternalIP.
+//!
+//! For example, a VIP is on a VLAN at eth1, and its owner's default route is on eth0. A request from another
+//! network arrives on eth1, but the reply leaves by eth0. The fix is a *gateway* in the pool's `spec.gateways`: the
+//! VLAN's router, through which the datapath then sends the replies.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -57,14 +61,15 @@ pub(super) fn check(snapshot: &Snapshot, placement: &Placement<'_>) -> Vec<Findi
     findings
 }
 
-/// Reports a default route that beats the one on the node's main network, if that network has one of the addresses.
+/// Reports a node that receives requests for one of the `addresses` on its main link, which has a default route,
+/// but whose kernel prefers the default route of another link.
 fn of_preferred_route(
     snapshot: &Snapshot,
     placement: &Placement<'_>,
     node: &str,
     addresses: impl IntoIterator<Item = IpAddr>,
 ) -> Option<Finding> {
-    let report = snapshot.states.current.get(node)?;
+    let report = snapshot.node_states.current.get(node)?;
     let routes = &report.network.preferred_default_routes;
     if routes.is_empty() {
         return None;
@@ -74,30 +79,30 @@ fn of_preferred_route(
         .interfaces
         .iter()
         .find(|link| link.internal_ip.is_some())?;
-    let (family, used) = addresses.into_iter().find_map(|address| {
+    let (family, preferred_link) = addresses.into_iter().find_map(|address| {
         let family = Family::of(address);
-        let used = routes.get(family.as_str()).filter(|name| **name != main.name)?;
-        let (link, all) = placement.network_link(address, node)?;
+        let preferred_link = routes.get(family.as_str()).filter(|name| **name != main.name)?;
+        let (link, all_links) = placement.network_link(address, node)?;
         if link.name != main.name || !link.default_routes.contains(&family) {
             return None;
         }
         let uses_pool_gateway = report.settings.datapath && gateway(snapshot, address).is_some();
-        let is_same_lan = all
+        let is_same_lan = all_links
             .iter()
-            .any(|other| other.name == *used && other.shares_lan(link, family));
+            .any(|other| other.name == *preferred_link && other.shares_lan(link, family));
         // Without the datapath, only a candidate ever replies.
         let never_replies = !report.settings.datapath && placement.obstacle(address, node).is_some();
         if uses_pool_gateway || is_same_lan || never_replies {
             return None;
         }
-        Some((family.as_str(), used))
+        Some((family.as_str(), preferred_link))
     })?;
     let link = &main.name;
     let message = format!(
-        "{node} prefers the {family} default route on {used} to that on {link}, where requests arrive. Its replies to clients behind the router leave by {used}, and may be lost."
+        "{node} prefers the {family} default route on {preferred_link} to that on {link}, where requests arrive. Its replies to clients behind the router leave by {preferred_link}, and may be lost."
     );
     let fix = format!(
-        "Remove the default route on {used}, raise its metric, or route the clients' networks through {link}. Ignore this if you have such routes."
+        "Remove the default route on {preferred_link}, raise its metric, or route the clients' networks through {link}. Ignore this if you have such routes."
     );
     Some(Finding::new(Reason::AsymmetricReplies, format!("Node {node}"), message).with_fix(fix))
 }
@@ -130,7 +135,7 @@ pub(crate) fn of_return_path(
 
 /// Reports asymmetric replies from the node's own address.
 fn of_own_replies(snapshot: &Snapshot, node: &str) -> Option<Finding> {
-    let subnets = &snapshot.states.current.get(node)?.network.direct_replies;
+    let subnets = &snapshot.node_states.current.get(node)?.network.direct_replies;
     let fix = format!(
         "On the node, run `ip route add default via MAIN_ROUTER table 30` and `ip rule add from MAIN_SUBNET to {} table 30 priority 1030`, with -6 for IPv6. docs/vlans.md shows how to make that permanent.",
         subnets.first()?
@@ -199,7 +204,11 @@ pub(crate) fn of_address(snapshot: &Snapshot, placement: &Placement<'_>, address
 
 /// Whether the datapath has fallen back for a Service because a node is cut off from the Service's network. The
 /// datapath mistakes that for an IP filter.
-pub(crate) fn explains_step(snapshot: &Snapshot, placement: &Placement<'_>, service: &Service) -> bool {
+pub(crate) fn explains_datapath_fallback(
+    snapshot: &Snapshot,
+    placement: &Placement<'_>,
+    service: &Service,
+) -> bool {
     let is_cut_off = |address| {
         snapshot
             .nodes
@@ -222,14 +231,19 @@ fn gateway(snapshot: &Snapshot, address: IpAddr) -> Option<IpAddr> {
 /// Describes the replies that bypass the router, because the owner is also on the client's network.
 ///
 /// Only a network with a VIP counts, since one for storage or management has no clients.
-fn bypass(snapshot: &Snapshot, address: IpAddr, link: &Interface, all: &[Interface]) -> Option<String> {
+fn describe_router_bypass(
+    snapshot: &Snapshot,
+    address: IpAddr,
+    link: &Interface,
+    all_links: &[Interface],
+) -> Option<String> {
     let owner = snapshot.owner(address)?;
     let family = Family::of(address);
     let has_vip = |subnet: IpNet| {
         let mut vips = snapshot.claims.range(subnet.network()..=subnet.broadcast());
         Family::of(subnet.addr()) == family && vips.next().is_some()
     };
-    let mut others = all
+    let mut others = all_links
         .iter()
         .filter(|other| other.index != link.index && !other.shares_lan(link, family));
     let other = others.find(|other| subnet::of_lans(&other.addresses).any(has_vip))?;
@@ -250,11 +264,15 @@ fn of_replies(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr) -
     let object = format!("AddressPool {pool}");
     let owner = snapshot.owner(address)?;
     let family = Family::of(address);
-    let report = snapshot.states.current.get(owner)?;
+    let report = snapshot.node_states.current.get(owner)?;
     let links = placement.network_link(address, owner);
     let Some(gateway) = gateway(snapshot, address) else {
-        let (link, all) = links?;
-        let defaults = all.iter().filter(|other| other.default_routes.contains(&family));
+        // Without a gateway, replies follow the owner's routing table. They can leave by a default route on another
+        // LAN, or else directly by a link on the client's network.
+        let (link, all_links) = links?;
+        let defaults = all_links
+            .iter()
+            .filter(|other| other.default_routes.contains(&family));
         let others = Vec::from_iter(
             defaults.filter(|other| other.index != link.index && !other.shares_lan(link, family)),
         );
@@ -268,15 +286,17 @@ fn of_replies(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr) -
             .interfaces
             .iter()
             .any(|reported| reported.name == link.name && reported.internal_ip.is_some());
+        // A main link that has its own default route is left to `of_preferred_route`.
         let is_main_uplink = is_main && link.default_routes.contains(&family);
         let is_symmetric = others.is_empty() || is_main_uplink;
         let message = if is_symmetric {
-            bypass(snapshot, address, link, all)?
+            describe_router_bypass(snapshot, address, link, all_links)?
         } else {
             message
         };
         return Some(Finding::new(Reason::AsymmetricReplies, object, message));
     };
+    // A gateway takes effect only with the datapath, and only if the owner can reach it on the VIP's subnet.
     let unused = |cause: &str| {
         Finding::new(
             Reason::GatewayUnused,
@@ -374,7 +394,7 @@ mod tests {
 
     #[test]
     fn names_a_preferred_default_route_that_leaves_the_lan() {
-        for (used, subnet, count) in [
+        for (preferred_link, subnet, count) in [
             ("eth0", "10.0.0.0/24", 0),
             ("eth1", "192.0.2.0/24", 0),
             ("eth1", "10.0.0.0/24", 1),
@@ -382,17 +402,17 @@ mod tests {
         ] {
             let mut node = state("n1", &[]);
             let network = &mut node["network"];
-            network["preferredDefaultRoutes"] = json!({"IPv4": used});
+            network["preferredDefaultRoutes"] = json!({"IPv4": preferred_link});
             network["interfaces"][0]["internalIP"] = "192.0.2.11".into();
             let eth1 =
                 json!({"name": "eth1", "macAddress": "", "subnets": [subnet], "defaultRoutes": ["IPv4"]});
             network["interfaces"].as_array_mut().unwrap().push(eth1);
             let findings = check(&reporting(&[node]));
-            assert_eq!(findings.len(), count, "{used} {subnet}");
+            assert_eq!(findings.len(), count, "{preferred_link} {subnet}");
             assert!(
                 findings
                     .iter()
-                    .all(|it| it.message.contains(&format!("route on {used} to")))
+                    .all(|it| it.message.contains(&format!("route on {preferred_link} to")))
             );
         }
     }

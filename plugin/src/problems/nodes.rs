@@ -1,4 +1,7 @@
 //! Finds nodes that the other nodes cannot reach, and the faults that speakers report.
+//!
+//! Each speaker writes a *report*, its NodeState object. That lists the peers whose gossip it hears or misses, and
+//! its *faults*. A fault's *subjects* are the things that it affects, such as peers or interfaces.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -25,12 +28,12 @@ pub(crate) fn of_node(snapshot: &Snapshot, node: &str) -> Vec<Finding> {
     if let Some(finding) = unreachable(snapshot, node) {
         return vec![finding];
     }
-    let Some(report) = snapshot.states.current.get(node) else {
+    let Some(report) = snapshot.node_states.current.get(node) else {
         return Vec::from_iter(not_ready(snapshot, node).or_else(|| silent_kubelet(snapshot, node)));
     };
     // While forwarding is disabled, `PodUnreachable` is only a symptom.
     let forwards = snapshot
-        .states
+        .node_states
         .fault(node, FaultReason::ForwardingDisabled)
         .is_none();
     let faults = report
@@ -47,6 +50,8 @@ pub(crate) fn of_node(snapshot: &Snapshot, node: &str) -> Vec<Finding> {
         .collect()
 }
 
+/// Notes that a node has recently frozen, as a VM can, so that its peers wait longer before they take its
+/// addresses.
 fn pause_grace(node: &str, report: &NodeReport) -> Option<Finding> {
     let grace = report.pause_grace.as_ref()?;
     let message = format!(
@@ -71,10 +76,10 @@ pub(crate) fn unreachable(snapshot: &Snapshot, node: &str) -> Option<Finding> {
             "Give the node that address again, as a static one. Or set the kubelet's --node-ip to the new address and restart the kubelet.",
         );
     }
-    let witnesses = snapshot.states.silent.get(node)?;
-    let peers = short_list(witnesses, MAX_NAMES);
+    let missed_by = snapshot.node_states.silent.get(node)?;
+    let peers = short_list(missed_by, MAX_NAMES);
     let addresses = list(internal_ips(snapshot.nodes.get(node)?));
-    let report = snapshot.states.current.get(node)?;
+    let report = snapshot.node_states.current.get(node)?;
     let (message, fix) = if is_unplugged(snapshot, node, report) {
         (
             format!(
@@ -112,9 +117,9 @@ fn not_ready(snapshot: &Snapshot, node: &str) -> Option<Finding> {
     Some(Finding::new(Reason::NodeNotReady, format!("Node {node}"), message).with_fix(fix))
 }
 
-/// Reports an overdue kubelet Lease, which is the first sign of a shutdown: the speaker leaves as it does for a
-/// restart, so its peers report it missing only after a minute. This is only a warning, because a node serves
-/// without its kubelet.
+/// Reports an overdue kubelet Lease, which is the first sign that a node was shut down. Its speaker's exit looks
+/// like a restart to the peers, so they report it missing only after a minute. This is only a warning, because a
+/// node can also serve without its kubelet.
 fn silent_kubelet(snapshot: &Snapshot, node: &str) -> Option<Finding> {
     let seconds = snapshot.health.silent_kubelets.get(node)?.as_secs();
     let message =
@@ -155,7 +160,8 @@ fn of_fault(snapshot: &Snapshot, node: &str, fault: &Fault) -> Option<Finding> {
 
 /// Reports the working speakers that this one does not hear, unless another finding explains that.
 fn missed_peers(snapshot: &Snapshot, node: &str, report: &NodeReport) -> Option<Finding> {
-    let states = &snapshot.states;
+    let states = &snapshot.node_states;
+    // Whether `node` receives gossip from `peer` but cannot decrypt or parse it, which is a fault of its own.
     let rejects = |node: &str, peer: &str| {
         let faults = states
             .current

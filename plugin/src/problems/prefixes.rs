@@ -1,4 +1,8 @@
 //! Finds pools that a change of the IPv6 prefix has left behind.
+//!
+//! A provider may renumber a LAN, say from 2001:db8:1::/64 to 2001:db8:2::/64. A pool with `followPrefix`
+//! *follows*: its address 2001:db8:1::10 becomes 2001:db8:2::10, while `spec.addresses` stays as written. Any other
+//! pool keeps addresses that are no longer routed.
 
 use std::net::IpAddr;
 
@@ -27,8 +31,9 @@ pub(super) fn of_pool(name: &str, pool: &AddressPool) -> Option<Finding> {
     ))
 }
 
-/// Reports two pools that follow different prefixes, but have the same address in `spec.addresses`. They have no
-/// Overlap condition, yet a request for that address reaches only one of them.
+/// Reports two pools that follow different prefixes, but have the same address in `spec.addresses`. Their actual
+/// addresses differ, so the controller reports no overlap. But a Service that requests the address as written can
+/// get it from only one of them.
 pub(super) fn of_overlap(snapshot: &Snapshot, name: &str, pool: &AddressPool) -> Option<Finding> {
     let current = |pool: &AddressPool| pool.status.as_ref()?.prefix.as_ref()?.current.clone();
     let prefix = current(pool)?;
@@ -63,7 +68,7 @@ pub(super) fn of_address(snapshot: &Snapshot, address: IpAddr, claim: &AddressCl
         return None;
     }
     let status = claim.status.as_ref()?;
-    let states = &snapshot.states.current;
+    let states = &snapshot.node_states.current;
     let owner = status.owner.as_ref()?;
     let mut links = states.get(&owner.node)?.network.interfaces.iter();
     let link = links.find(|link| owner.interfaces.contains(&link.name))?;

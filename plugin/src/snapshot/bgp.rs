@@ -1,4 +1,8 @@
 //! The BGPPeers and BGPAdvertisements, and the addresses and sessions that they concern.
+//!
+//! An address passes three stages. It *uses* BGP if a BGPAdvertisement *covers* it, by selecting its pool and one
+//! of its Services (the claim's *holders*). It is *exported* to that advertisement's peers of its IP family. It
+//! counts as *advertised* once a node has an established session for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -144,7 +148,7 @@ impl Snapshot {
     }
 
     /// [`Bgp::exports`] for an address that a Service holds.
-    pub(crate) fn exports(&self, address: IpAddr) -> Vec<(&Advertisement, &Peer)> {
+    pub(crate) fn bgp_exports(&self, address: IpAddr) -> Vec<(&Advertisement, &Peer)> {
         let pool = self
             .allocated_claim(address)
             .and_then(|claim| self.pool_of(claim));
@@ -198,6 +202,9 @@ impl Snapshot {
         if !self.is_bgp_unknown() {
             return false;
         }
+        // The configuration is unknown, so guess. An address with layer 2 may use BGP too if any session exists.
+        // One without layer 2 presumably uses BGP, unless its claim is unannounced for a reason other than a
+        // missing session.
         if self.has_layer2(claim) {
             return self.sessions().next().is_some();
         }
@@ -218,7 +225,7 @@ impl Snapshot {
         if self.health.is_stopped {
             return Some(Vec::new());
         }
-        let reports = &self.states.current;
+        let reports = &self.node_states.current;
         if self.is_bgp_unknown() || reports.is_empty() {
             return None;
         }
@@ -233,7 +240,8 @@ impl Snapshot {
         Some(advertising_nodes(address, &covering, sessions))
     }
 
-    /// An address as [`ferrolb_core::serving`] needs it.
+    /// How an address is configured to be announced, and why its claim says that it is not. This is the input of
+    /// the rules in [`ferrolb_core::serving`], which the controller uses too.
     pub(crate) fn address(&self, ip: IpAddr) -> Address {
         let claim = self.claims.get(&ip);
         let condition = claim.and_then(|claim| claim_condition(claim, ANNOUNCED));
@@ -253,7 +261,8 @@ impl Snapshot {
     /// claim's condition decides.
     pub(crate) fn is_served_without_owner(&self, ip: IpAddr) -> bool {
         let address = self.address(ip);
-        // One node with a session is enough, so the best node stands for all.
+        // The rule takes a list of nodes, but one session is enough. Pass a single made-up node that has a session
+        // if any real node does.
         let mut best = Node::default();
         best.has_session = self.connected_nodes(ip).map(|nodes| !nodes.is_empty());
         let verdict = address.verdict(&[best]);
@@ -275,7 +284,7 @@ impl Snapshot {
 
     /// The sessions of the running speakers, with their nodes.
     pub(crate) fn sessions(&self) -> impl Iterator<Item = (&str, &BgpSession)> {
-        let reports = self.states.current.iter();
+        let reports = self.node_states.current.iter();
         reports.flat_map(|(node, report)| report.bgp.iter().map(move |session| (node.as_str(), session)))
     }
 
@@ -291,7 +300,7 @@ impl Snapshot {
     /// The subnets that a node's speaker reports.
     pub(crate) fn lans(&self, node: &str) -> Vec<IpNet> {
         let links = self
-            .states
+            .node_states
             .current
             .get(node)
             .into_iter()

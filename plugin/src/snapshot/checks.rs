@@ -1,7 +1,11 @@
 //! What the speakers' address check says about an address.
 //!
-//! NodeStates do not list the addresses that pass. An unlisted address has passed unless the speakers skip it,
-//! which the rules in [`coverage`] decide.
+//! In that check, other speakers test a VIP through its owner: first with ARP or NDP, and then by connecting to its
+//! TCP ports. If the node is at fault, the VIP moves and *avoids* that node.
+//!
+//! A speaker's report (its NodeState) does not list the addresses that pass. An unlisted address has therefore
+//! either passed or been skipped, and this module repeats the speakers' rules in [`coverage`] to tell which. For
+//! example, an unlisted address with only UDP ports has passed ARP, but nothing is known about its ports.
 
 use std::net::IpAddr;
 
@@ -61,7 +65,7 @@ impl Snapshot {
     }
 
     /// The failure for which a node refuses an address.
-    pub(crate) fn check_obstacle(&self, address: IpAddr, node: &str) -> Option<Reason> {
+    pub(crate) fn address_check_obstacle(&self, address: IpAddr, node: &str) -> Option<Reason> {
         let own = self.checks(address).filter(|(name, _)| *name == node);
         own.filter_map(|(_, check)| Reason::from_code(&check.reason))
             .find(|reason| diagnosis::avoids_node(*reason))
@@ -110,7 +114,7 @@ impl Snapshot {
         {
             return Err(Unchecked::NodeAddress);
         }
-        let report = match self.states.current.get(owner) {
+        let report = match self.node_states.current.get(owner) {
             Some(report) if self.is_reachable(owner) => report,
             _ => return Err(Unchecked::NoReport),
         };
@@ -126,7 +130,8 @@ impl Snapshot {
         Ok(report)
     }
 
-    /// Builds the check's target as the owner's speaker does, and returns what the check of that target leaves out.
+    /// Why the check does not fully test the address's TCP ports, or `None` if it does. Collects the ports and pods
+    /// to test as the owner's speaker does.
     fn tcp_gap(&self, address: IpAddr, claim: &AddressClaim, owner: &NodeReport) -> Option<TcpGap> {
         let Some(all_slices) = &self.slices else {
             return Some(TcpGap::EndpointsUnknown);
@@ -160,7 +165,7 @@ impl Snapshot {
 
     /// The findings of all nodes about an address, each with its node.
     fn checks(&self, address: IpAddr) -> impl Iterator<Item = (&str, &AddressCheck)> {
-        let checks = self.states.checks.get(&address).into_iter().flatten();
+        let checks = self.node_states.checks.get(&address).into_iter().flatten();
         checks.map(|(node, check)| (node.as_str(), check))
     }
 }

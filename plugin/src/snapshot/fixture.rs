@@ -38,7 +38,7 @@ impl Snapshot {
         let states = states
             .iter()
             .map(|it| serde_json::from_value(it.clone()).unwrap());
-        self.states = NodeStates::of(self, states);
+        self.node_states = NodeStates::of(self, states);
     }
 }
 

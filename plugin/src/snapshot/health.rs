@@ -1,4 +1,9 @@
 //! What the Leases show about FerroLB's programs and the nodes.
+//!
+//! Three kinds of Lease matter: the controller's leader Lease, each kubelet's heartbeat, and the Lease in which
+//! each node's `ferrolb-proxy` publishes the state of the datapath. For example, after `helm uninstall` the claims
+//! still name owners, but the workloads are gone and the controller's Lease is released or stale, so FerroLB counts
+//! as stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -53,13 +58,15 @@ impl Health {
             .filter_map(|lease| Some((lease, Report::from_lease(lease)?)))
             .collect();
         let controllers = leases.iter().filter(|lease| lease.name_any() == CONTROLLER_LEASE);
-        // The programs can also run without the chart, and the controller without a Lease.
+        // Missing workloads do not prove that FerroLB is gone, because it can run without the chart. Look for signs
+        // of life: a held controller Lease while that Lease or a proxy's is being renewed. The controller can also
+        // run without a Lease, and then any trace of FerroLB counts.
         let may_run = match controllers.max_by_key(|lease| written_at(lease)) {
             Some(lease) => is_held(lease) && (is_fresh(&lease) || !proxies.is_empty()),
             None => {
                 let has_namespace = snapshot.namespaces.contains_key(DEFAULT_NAMESPACE)
                     && !snapshot.terminating.contains(DEFAULT_NAMESPACE);
-                !proxies.is_empty() || !snapshot.states.current.is_empty() || has_namespace
+                !proxies.is_empty() || !snapshot.node_states.current.is_empty() || has_namespace
             }
         };
         let installation = &snapshot.installation;

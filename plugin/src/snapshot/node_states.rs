@@ -2,6 +2,10 @@
 //!
 //! A NodeState is *current* while the speaker that wrote it still works. Each one lists the peers whose gossip the
 //! speaker *hears*, and the peers that it *misses*.
+//!
+//! A node is *silent* if no working speaker hears it. For example, n1 loses power. Its last report says that it
+//! hears n2 and n3, while theirs now say that they miss n1, so n1 is silent. If n3 still heard n1, only the path
+//! between n1 and n2 would be at fault.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -54,7 +58,7 @@ impl NodeStates {
         }
     }
 
-    /// The subjects of a node's fault, if it has that fault.
+    /// If a node reports this fault, the names of the things that it affects, such as interfaces, peers or sysctls.
     pub(crate) fn fault(&self, node: &str, reason: FaultReason) -> Option<&[String]> {
         let mut faults = self.current.get(node)?.faults.iter();
         let Fault { subjects, .. } = faults.find(|fault| fault.reason == reason.as_str())?;
@@ -117,14 +121,16 @@ fn silent(snapshot: &Snapshot, reports: &BTreeMap<String, NodeReport>) -> BTreeM
         }
     }
     // Keep the nodes that are themselves at fault.
-    missed_by.retain(|node, witnesses| {
+    missed_by.retain(|node, reporters| {
         let Some(report) = reports.get(*node) else {
             return false;
         };
         // A failed node's last report still says that it hears the peers that now miss it.
-        let is_outdated = report.gossip.heard.iter().any(|peer| witnesses.contains(peer));
+        let is_outdated = report.gossip.heard.iter().any(|peer| reporters.contains(peer));
         is_outdated || is_isolated(node, report, reports) || is_unplugged(snapshot, node, report)
     });
+    // A remaining node is cleared if a peer hears it, unless that peer is itself suspected and its report may be
+    // stale.
     let is_heard = |node: &String| {
         let mut peers = heard_by.get(node).into_iter().flatten();
         peers.any(|peer| !missed_by.contains_key(*peer))
@@ -189,12 +195,12 @@ mod tests {
         snapshot.installation.pods[1].is_ready = false;
         let replaced = merged(state("n3", &[]), json!({"speaker": {"pod": "former"}}));
         snapshot.set_states(&[state("n1", &[]), state("n2", &[]), replaced, state("gone", &[])]);
-        assert!(snapshot.states.current.keys().eq(["n1"]));
+        assert!(snapshot.node_states.current.keys().eq(["n1"]));
 
         let mut snapshot = with(&[merged(node("n2"), json!({"status": {"conditions": []}}))]);
         let without_pod = |node| merged(state(node, &[]), json!({"speaker": {"pod": null}}));
         snapshot.set_states(&["n1", "n2"].map(without_pod));
-        assert!(snapshot.states.current.keys().eq(["n1"]));
+        assert!(snapshot.node_states.current.keys().eq(["n1"]));
     }
 
     #[test]
@@ -210,7 +216,7 @@ mod tests {
         ];
         for (missing @ [a, b, c], expected) in cases {
             let snapshot = reporting(&[state("n1", a), state("n2", b), state("n3", c)]);
-            assert!(snapshot.states.silent.keys().eq(expected), "{missing:?}");
+            assert!(snapshot.node_states.silent.keys().eq(expected), "{missing:?}");
         }
     }
 }

@@ -1,4 +1,7 @@
 //! Checks before a takeover that the kubeconfig's endpoint will still reach an API server.
+//!
+//! With `--take-over`, FerroLB replaces kube-vip or keepalived as the announcer of the API server's VIP. If the
+//! kubeconfig has `https://VIP:8443` but the flags name only port 6443, the takeover could lock the user out.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,5 @@
-//! The static pod, and the DaemonSet with its Secret and ServiceAccount.
+//! Builds the manifests that run the control plane VIP: a static pod, or a DaemonSet with its Secret and
+//! ServiceAccount.
 
 use std::net::{IpAddr, SocketAddr};
 

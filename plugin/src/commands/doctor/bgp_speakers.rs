@@ -13,7 +13,7 @@ use crate::snapshot::Snapshot;
 use crate::snapshot::workload::Workload;
 
 /// Where another product lists its routers.
-struct Source {
+struct PeerResource {
     product: &'static str,
     /// Whether a workload runs the product.
     runs: fn(&Workload) -> bool,
@@ -25,7 +25,7 @@ struct Source {
     field: &'static str,
 }
 
-const CILIUM: Source = Source {
+const CILIUM: PeerResource = PeerResource {
     product: "Cilium",
     runs: |workload| workload.has_image(&["cilium"]),
     group: "cilium.io",
@@ -34,8 +34,8 @@ const CILIUM: Source = Source {
     field: "peerAddress",
 };
 
-const SOURCES: [Source; 4] = [
-    Source {
+const PEER_RESOURCES: [PeerResource; 4] = [
+    PeerResource {
         product: "MetalLB",
         runs: |workload| workload.is_metallb("speaker"),
         group: "metallb.io",
@@ -43,7 +43,7 @@ const SOURCES: [Source; 4] = [
         kind: "BGPPeer",
         field: "peerAddress",
     },
-    Source {
+    PeerResource {
         product: "Calico",
         runs: |workload| workload.has_image(&["calico", "node"]),
         group: "crd.projectcalico.org",
@@ -52,7 +52,7 @@ const SOURCES: [Source; 4] = [
         field: "peerIP",
     },
     CILIUM,
-    Source {
+    PeerResource {
         kind: "CiliumBGPPeeringPolicy",
         ..CILIUM
     },
@@ -64,19 +64,22 @@ pub(super) async fn check(client: &Client, snapshot: &Snapshot) -> Result<Vec<Fi
     }
     let workloads = Workload::list(client, Selector::ALL).await?;
     let mut findings = Vec::new();
-    for source in SOURCES.iter().filter(|source| source.is_running(&workloads)) {
-        let objects = client.list_foreign(source.group, source.kind, source.versions, Selector::ALL);
+    for resource in PEER_RESOURCES
+        .iter()
+        .filter(|resource| resource.is_running(&workloads))
+    {
+        let objects = client.list_foreign(resource.group, resource.kind, resource.versions, Selector::ALL);
         findings.extend(
             objects
                 .await?
                 .iter()
-                .flat_map(|object| source.clashes(snapshot, object)),
+                .flat_map(|object| resource.clashes(snapshot, object)),
         );
     }
     Ok(findings)
 }
 
-impl Source {
+impl PeerResource {
     fn is_running(&self, workloads: &[Workload]) -> bool {
         workloads
             .iter()
@@ -162,11 +165,11 @@ mod tests {
             (routed(&[]), "192.0.2.2", 0),
             (separate, ROUTER, 0),
         ] {
-            for (source, (image, spec)) in SOURCES.iter().zip(cases(router)) {
+            for (resource, (image, spec)) in PEER_RESOURCES.iter().zip(cases(router)) {
                 let object: DynamicObject = serde_json::from_value(json!({"spec": spec})).unwrap();
-                assert_eq!(source.clashes(&snapshot, &object).len(), count, "{spec}");
-                assert!(source.is_running(&[workload("a", &json!({"image": image}))]));
-                assert!(!source.is_running(&[workload("a", &json!({"image": "nginx"}))]));
+                assert_eq!(resource.clashes(&snapshot, &object).len(), count, "{spec}");
+                assert!(resource.is_running(&[workload("a", &json!({"image": image}))]));
+                assert!(!resource.is_running(&[workload("a", &json!({"image": "nginx"}))]));
             }
         }
     }

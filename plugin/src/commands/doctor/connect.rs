@@ -81,6 +81,8 @@ pub(super) async fn run(snapshot: &Snapshot, namespace: Option<&str>) -> (Tried,
     let attempts = stream::iter(targets).map(|target| try_port(snapshot, target));
     let mut connections: Vec<_> = attempts.buffer_unordered(CONCURRENT).collect().await;
     connections.sort_by_key(|tried| (tried.service.clone(), tried.address, tried.port));
+    // If this machine's ARP table resolves an address to a host other than its owner, report only that. The
+    // failures of the remaining addresses get a likely cause each.
     let table = fs::read_to_string(neighbors::TABLE).ok();
     let foreign = neighbors::check(snapshot, &connections, table.as_deref().unwrap_or_default());
     let ours = connections

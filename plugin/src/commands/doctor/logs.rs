@@ -1,6 +1,8 @@
 //! Finds the faults of speakers that have no NodeState, such as those of older releases, in their logs.
 //!
 //! Lines are matched by the stable `event` field.
+//!
+//! A NodeState is the object in which a speaker normally reports its faults and the peers that it does not hear.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -34,14 +36,14 @@ enum Log {
         history: String,
     },
     /// The kubelet does not answer the API server.
-    Silent,
+    KubeletUnreachable,
     Failed(anyhow::Error),
 }
 
 pub(super) async fn check(client: &Client, snapshot: &Snapshot) -> Vec<Finding> {
     let pods = snapshot.installation.speakers();
     let pods =
-        pods.filter(|pod| is_working(snapshot, pod) && !snapshot.states.current.contains_key(&pod.node));
+        pods.filter(|pod| is_working(snapshot, pod) && !snapshot.node_states.current.contains_key(&pod.node));
     let logs: Vec<_> = stream::iter(pods)
         .map(async |pod| (pod, read_log(client, pod).await))
         .buffer_unordered(CONCURRENT_PODS)
@@ -77,9 +79,11 @@ async fn read_log(client: &Client, pod: &Pod) -> Log {
     };
     match tokio::join!(read(Some(RECENT_SECONDS)), read(None)) {
         (Some(Ok(recent)), Some(Ok(history))) => Log::Read { recent, history },
-        (None, None) => Log::Silent,
+        (None, None) => Log::KubeletUnreachable,
         // The API server passes on the error of Go's dialer.
-        (Some(Err(error)), _) | (_, Some(Err(error))) if error.to_string().contains("dial") => Log::Silent,
+        (Some(Err(error)), _) | (_, Some(Err(error))) if error.to_string().contains("dial") => {
+            Log::KubeletUnreachable
+        }
         (Some(Err(error)), _) | (_, Some(Err(error))) => Log::Failed(error),
         _ => Log::Failed(anyhow!("the log did not arrive within {LOG_TIMEOUT:?}")),
     }
@@ -89,15 +93,16 @@ fn of_logs(snapshot: &Snapshot, mut logs: Vec<(&Pod, Log)>) -> Vec<Finding> {
     logs.sort_by_key(|(pod, _)| &pod.node);
     let is_silent = |pod: &Pod| {
         logs.iter()
-            .any(|(other, log)| other.node == pod.node && matches!(log, Log::Silent))
+            .any(|(other, log)| other.node == pod.node && matches!(log, Log::KubeletUnreachable))
     };
     let answering = snapshot
         .installation
         .speakers()
         .filter(|pod| is_working(snapshot, pod) && !is_silent(pod));
     let nodes: Vec<&str> = answering.map(|pod| pod.node.as_str()).collect();
+    // Whether another speaker gets no gossip from this node, according to its NodeState or its log.
     let is_missed = |node: &str| {
-        let mut reports = snapshot.states.current.values();
+        let mut reports = snapshot.node_states.current.values();
         reports.any(|report| report.gossip.missing.iter().any(|peer| peer == node))
             || logs.iter().any(|(pod, log)| {
                 let Log::Read { recent, history } = log else {
@@ -110,7 +115,9 @@ fn of_logs(snapshot: &Snapshot, mut logs: Vec<(&Pod, Log)>) -> Vec<Finding> {
     for (pod, log) in &logs {
         match log {
             Log::Read { recent, history } => findings.extend(diagnose(&pod.node, &nodes, recent, history)),
-            Log::Silent => findings.push(silent(snapshot, &pod.node, is_missed(&pod.node))),
+            Log::KubeletUnreachable => {
+                findings.push(unreachable_kubelet(snapshot, &pod.node, is_missed(&pod.node)));
+            }
             Log::Failed(error) => findings.push(Finding::skipped(&format!("Log of {}", pod.name), error)),
         }
     }
@@ -119,7 +126,7 @@ fn of_logs(snapshot: &Snapshot, mut logs: Vec<(&Pod, Log)>) -> Vec<Finding> {
 
 /// Reports a kubelet that does not answer. This is an error only if other speakers also miss the node's gossip.
 /// Otherwise only the path to the kubelet may be blocked.
-fn silent(snapshot: &Snapshot, node: &str, is_missed: bool) -> Finding {
+fn unreachable_kubelet(snapshot: &Snapshot, node: &str, is_missed: bool) -> Finding {
     let addresses = list(snapshot.nodes.get(node).into_iter().flat_map(internal_ips));
     let message = if is_missed {
         format!(
@@ -179,7 +186,7 @@ fn last(log: &str, event: &str, key: &str) -> Option<String> {
 
 /// The peers that last went down, or that never came up since the speaker started.
 fn missing_peers<'a>(node: &str, nodes: &[&'a str], history: &str) -> Vec<&'a str> {
-    let is_complete = history.lines().any(|line| is_event(line, "starting"));
+    let covers_startup = history.lines().any(|line| is_event(line, "starting"));
     let changes = history
         .lines()
         .filter(|line| is_event(line, "member_up") || is_event(line, "member_down"));
@@ -190,7 +197,7 @@ fn missing_peers<'a>(node: &str, nodes: &[&'a str], history: &str) -> Vec<&'a st
         let last = changes
             .iter()
             .rfind(|(member, _)| member.as_deref() == Some(*peer));
-        *peer != node && last.map_or(is_complete, |(_, is_up)| !is_up)
+        *peer != node && last.map_or(covers_startup, |(_, is_up)| !is_up)
     };
     nodes.iter().copied().filter(is_missing).collect()
 }
@@ -232,7 +239,10 @@ mod tests {
             (UDP, UP, Severity::Error),
         ] {
             let (recent, history) = (recent.to_owned(), history.to_owned());
-            let logs = vec![(&pods[1], Log::Silent), (&pods[0], Log::Read { recent, history })];
+            let logs = vec![
+                (&pods[1], Log::KubeletUnreachable),
+                (&pods[0], Log::Read { recent, history }),
+            ];
             let findings = of_logs(&snapshot, logs);
             assert_eq!(reasons(&findings), ["NodeUnreachable"]);
             assert_eq!(

@@ -22,6 +22,8 @@ pub(super) fn check(snapshot: &Snapshot) -> Vec<Finding> {
     [used_addresses(snapshot), control_plane_addresses(snapshot)].concat()
 }
 
+/// Reports pools that contain the control plane VIP. That is harmless if the controller watches the VIP's pods,
+/// because it then never allocates their address.
 fn control_plane_addresses(snapshot: &Snapshot) -> Vec<Finding> {
     let addresses = snapshot.control_plane.addresses();
     if addresses.is_empty() || snapshot.installation.watches_control_plane() {
@@ -71,6 +73,7 @@ fn used_addresses(snapshot: &Snapshot) -> Vec<Finding> {
         );
     }
     let mut findings = Vec::new();
+    // A pool's share is the set of addresses that belong to it, after exclusions and overlaps with other pools.
     for (pool, share) in forecast::layout(snapshot).shares() {
         findings.extend(used.iter().find_map(|(range, what)| {
             let address = share.belongs().first_in(*range)?;

@@ -44,7 +44,8 @@ pub(super) async fn check(client: &Client, snapshot: &Snapshot) -> Result<Vec<Fi
     ))
 }
 
-/// Replaces the fix of a key mismatch that follows from a new key.
+/// If the controller has recently generated a new gossip key, changes the fix of each `GossipKeyMismatch` finding
+/// to waiting. The speakers' keys then differ only until every kubelet has updated the mounted Secret.
 pub(super) async fn explain_mismatch(client: &Client, snapshot: &Snapshot, findings: &mut [Finding]) {
     let mut mismatches = findings
         .iter_mut()

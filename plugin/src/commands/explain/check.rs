@@ -1,4 +1,7 @@
 //! Describes the result of the address check, and whether ping is a valid test.
+//!
+//! In the address check, other speakers test a VIP through its owner as a client would: first with ARP or NDP, and
+//! then by connecting to its TCP ports.
 
 use std::net::IpAddr;
 
@@ -19,29 +22,29 @@ pub(super) struct CheckReport {
 
 impl CheckReport {
     pub(super) fn of(snapshot: &Snapshot, address: IpAddr) -> Self {
-        let stage = resolution_protocol(address);
+        let protocol = resolution_protocol(address);
         let (result, message) = match snapshot.check_state(address) {
             CheckState::NotChecked(cause) => ("NotChecked", format!("Not checked, because {cause}")),
             CheckState::Failed(reason) => ("Failed", format!("Failed with {reason}; see above")),
             CheckState::Inconclusive(None) => (
                 "Inconclusive",
                 format!(
-                    "Inconclusive: no peer can check it, or {stage} passes between no nodes, as with isolated switch ports. {CONNECT}"
+                    "Inconclusive: no peer can check it, or {protocol} passes between no nodes, as with isolated switch ports. {CONNECT}"
                 ),
             ),
             CheckState::Inconclusive(Some(port)) => (
                 "Inconclusive",
                 format!(
-                    "Inconclusive: {stage} works, but port {port} fails for an unknown reason. Source ranges, a NetworkPolicy or a firewall may block the nodes. {CONNECT}"
+                    "Inconclusive: {protocol} works, but port {port} fails for an unknown reason. Source ranges, a NetworkPolicy or a firewall may block the nodes. {CONNECT}"
                 ),
             ),
             CheckState::Resolves(limit) => (
                 "NoFault",
-                format!("Peers have found no fault in {stage}; {limit}. {CONNECT}"),
+                format!("Peers have found no fault in {protocol}; {limit}. {CONNECT}"),
             ),
             CheckState::Passes => (
                 "NoFault",
-                format!("Peers have found no fault in {stage} or TCP. {CONNECT}"),
+                format!("Peers have found no fault in {protocol} or TCP. {CONNECT}"),
             ),
         };
         Self { result, message }
@@ -52,7 +55,7 @@ impl CheckReport {
 /// owner's own, for which its kernel replies.
 pub(super) fn ping(snapshot: &Snapshot, address: IpAddr) -> Option<&'static str> {
     let owner = snapshot.owner(address)?;
-    let report = snapshot.states.current.get(owner)?;
+    let report = snapshot.node_states.current.get(owner)?;
     let node = snapshot.nodes.get(owner)?;
     if own_addresses(node).contains(&address) {
         return None;

@@ -1,4 +1,8 @@
 //! Each node's role for one address.
+//!
+//! These are the rows of the table in `explain`. A node owns the address, advertises it by BGP, could take it over,
+//! or *withholds* it because of an *obstacle*, such as being drained. A candidate that is a *last resort* gets the
+//! address only if no better candidate is left.
 
 use std::net::IpAddr;
 
@@ -75,13 +79,13 @@ fn obstacle(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr, nod
     if snapshot.is_unreachable(node, family) {
         return Some(Reason::NodeUnreachable);
     }
-    if !snapshot.states.forwards(node, family) {
+    if !snapshot.node_states.forwards(node, family) {
         return Some(Reason::ForwardingDisabled);
     }
     if let Some(reason) = placement.obstacle(address, node) {
         return Some(reason);
     }
-    if let Some(reason) = snapshot.check_obstacle(address, node) {
+    if let Some(reason) = snapshot.address_check_obstacle(address, node) {
         return Some(reason);
     }
     if !placement.cluster_state().is_ready(&node.into()) {
@@ -97,7 +101,11 @@ fn describe_candidate(snapshot: &Snapshot, placement: &Placement<'_>, address: I
     let mut text = format!("Can take over on {}", list(attachment.interfaces));
     if let Some(link) = placement.cut_off_link(address, node) {
         text += &format!(". {link} does not reach the address's network, so it is only a last resort");
-    } else if snapshot.states.fault(node, FaultReason::ProxyUnhealthy).is_some() {
+    } else if snapshot
+        .node_states
+        .fault(node, FaultReason::ProxyUnhealthy)
+        .is_some()
+    {
         text += ". Its service proxy is unhealthy, so it is only a last resort";
     } else if !attachment.is_near {
         text += ". It is not on the address's subnet, so it is only a last resort";

@@ -1,4 +1,8 @@
 //! Why an address is on a node without any of its pods.
+//!
+//! Speakers prefer a node with a pod. The causes are tried in this order: no such node can own the address, the
+//! user pinned it, or the pool prefers the owner. Otherwise the address is about to move (with the datapath), or
+//! stays to keep its connections (without it).
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -21,17 +25,20 @@ pub(super) fn away_from_pods(
     let cluster = placement.cluster_state();
     let claim = cluster.claims.get(&address)?;
     let services = claim.holders.iter().map(|holder| &holder.service);
-    let hosts = services
+    let pod_nodes = services
         .clone()
         .filter_map(|service| cluster.hosts_of(service, address));
-    let hosts = BTreeSet::from_iter(hosts.flat_map(|hosts| hosts.keys().map(NodeName::as_str)));
+    let pod_nodes =
+        BTreeSet::from_iter(pod_nodes.flat_map(|pod_nodes| pod_nodes.keys().map(NodeName::as_str)));
     let owner = &nodes
         .iter()
-        .find(|report| report.role == Role::Owner && !hosts.contains(report.node.as_str()))?
+        .find(|report| report.role == Role::Owner && !pod_nodes.contains(report.node.as_str()))?
         .node;
     let can_own =
         |report: &NodeReport| report.role == Role::Candidate && !report.detail.contains(LAST_RESORT);
-    let with_pods = nodes.iter().filter(|report| hosts.contains(report.node.as_str()));
+    let with_pods = nodes
+        .iter()
+        .filter(|report| pod_nodes.contains(report.node.as_str()));
     // The pod's node that would be the best owner. `rev` makes the first of equal nodes win.
     let best = with_pods
         .rev()

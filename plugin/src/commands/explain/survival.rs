@@ -1,4 +1,7 @@
 //! Whether a Service would survive the loss of any one node.
+//!
+//! Each of its addresses needs ready pods on two working nodes, and two nodes that can announce it. For example,
+//! two replicas on n1 and n2 are not enough if the pool selects only n1.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -36,10 +39,10 @@ impl Survival {
                 .iter()
                 .filter(|slice| slice.family == Some(family))
                 .flat_map(|slice| &slice.endpoints);
-            let placed =
+            let endpoint_nodes =
                 BTreeSet::from_iter(endpoints.clone().filter_map(|endpoint| endpoint.node.as_deref()));
-            let failed = placed.into_iter().find(|node| {
-                snapshot.is_unreachable(node, family) || !snapshot.states.forwards(node, family)
+            let failed_node = endpoint_nodes.into_iter().find(|node| {
+                snapshot.is_unreachable(node, family) || !snapshot.node_states.forwards(node, family)
             });
             // The working nodes with a ready pod. `None` stands for an endpoint outside the cluster.
             let mut hosts: BTreeSet<_> = endpoints
@@ -47,20 +50,20 @@ impl Survival {
                 .map(|endpoint| endpoint.node.as_deref())
                 .collect();
             hosts.retain(|node| node.is_none_or(|node| !snapshot.is_unreachable(node, family)));
-            hosts.retain(|node| node.is_none_or(|node| snapshot.states.forwards(node, family)));
+            hosts.retain(|node| node.is_none_or(|node| snapshot.node_states.forwards(node, family)));
             // Remove one node that can announce the address, to see whether another remains.
-            let mut rest = snapshot.clone();
-            let entry = entry_node(&rest, address)?;
-            rest.nodes.remove(&entry);
-            rest.states.current.remove(&entry);
+            let mut without_entry_node = snapshot.clone();
+            let entry = entry_node(&without_entry_node, address)?;
+            without_entry_node.nodes.remove(&entry);
+            without_entry_node.node_states.current.remove(&entry);
             let first_host = *hosts.first()?;
             let only_host = if hosts.len() == 1 { first_host } else { None };
-            let weakness = match (only_host, failed) {
-                (Some(node), Some(failed)) => Some(format!("All its ready pods are on {node} until {failed} recovers")),
+            let weakness = match (only_host, failed_node) {
+                (Some(node), Some(failed_node)) => Some(format!("All its ready pods are on {node} until {failed_node} recovers")),
                 (Some(node), None) => Some(format!(
                     "All its ready pods are on {node}, and Kubernetes takes about six minutes to replace them. Run 2 replicas with topologySpreadConstraints on kubernetes.io/hostname. If only one may run, set tolerationSeconds: 10 for node.kubernetes.io/unreachable and not-ready, which takes about a minute, and needs a surviving control plane node and storage that other nodes reach"
                 )),
-                _ => entry_node(&rest, address).is_none().then(|| format!(
+                _ => entry_node(&without_entry_node, address).is_none().then(|| format!(
                     "Only {entry} can announce {address}. Remove another node's obstacle, as listed for the address"
                 )),
             };
@@ -84,7 +87,8 @@ impl Survival {
     }
 }
 
-/// A node that announces an address, or could take it over. A last resort counts once the others are gone.
+/// A node at which the address's traffic enters the cluster, or could after a failover. A node that serves only if
+/// no other can, such as a drained one, is found once the others are removed from the snapshot.
 fn entry_node(snapshot: &Snapshot, address: IpAddr) -> Option<String> {
     let placement = Placement::of(snapshot);
     let routing = Routing::of(snapshot);

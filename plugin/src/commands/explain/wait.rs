@@ -1,4 +1,9 @@
 //! Why the speakers are not moving an address yet, as their NodeStates report it.
+//!
+//! A NodeState is a speaker's status object. It can list two kinds of wait:
+//!
+//! - A delayed handover: the owner n1 reports that it will pass the address to n2 later. `wait.node` is n2.
+//! - A delayed takeover: n2 reports that it gives the silent owner n1 time to return. `wait.node` is n1.
 
 use std::net::IpAddr;
 
@@ -8,11 +13,11 @@ use k8s_openapi::jiff::Timestamp;
 use crate::finding::Reason;
 use crate::snapshot::Snapshot;
 
-/// The current wait for an address. NodeStates can lag, so a wait counts only before its deadline, and only if it
-/// fits the claim's owner: the owner itself reports a delayed handover, and a delayed takeover waits for the owner.
+/// The current wait for an address. NodeStates can lag, so a wait is ignored after its deadline, or if it implies
+/// another owner than the one in the claim.
 pub(super) fn find(snapshot: &Snapshot, address: IpAddr, now: Timestamp) -> Option<AddressWait> {
     let owner = snapshot.claims.get(&address)?.status.as_ref()?.owner.as_ref();
-    let reports = snapshot.states.current.iter();
+    let reports = snapshot.node_states.current.iter();
     let mut waits = reports.flat_map(|(node, report)| report.waits.iter().map(move |wait| (node, wait)));
     let (_, wait) = waits.find(|(node, wait)| {
         let until = wait.until.as_ref().and_then(|at| at.parse::<Timestamp>().ok());

@@ -1,4 +1,7 @@
 //! Reads Cilium's CiliumLoadBalancerIPPools, of the API versions v2alpha1 and v2.
+//!
+//! Each becomes an AddressPool, and the L2 announcement policies become its `layer2` entries. Cilium's BGP objects
+//! are only reported, because they keep working.
 
 mod interfaces;
 mod policies;
@@ -137,6 +140,7 @@ fn read(source: &Source) -> Result<Config> {
     if is_announcing {
         policies::apply(source, &mut config, &reader.selectors)?;
     }
+    // A pool without layer 2 deserves a warning only if Cilium does not advertise Services by BGP either.
     let bgp = source.objects.iter().filter(|object| advertises_services(object));
     let mut found: Vec<_> = bgp.map(keeps_advertising).collect();
     if found.is_empty() {
@@ -154,6 +158,7 @@ fn read(source: &Source) -> Result<Config> {
     Ok(config)
 }
 
+/// Whether Cilium is the Service's load balancer.
 fn is_served(service: &Service) -> bool {
     class(service).is_none_or(|name| name.starts_with("io.cilium/"))
 }

@@ -31,6 +31,7 @@ pub(super) fn objects(config: Config) -> Result<(Vec<Value>, Bgp, Vec<Finding>)>
         ..
     } = config;
     let (pools, renamed) = address_pools(pools, &mut findings)?;
+    // BGPAdvertisements refer to pools by name, so they must follow the renamed pools.
     let selections = bgp
         .advertisements
         .iter_mut()
@@ -54,7 +55,8 @@ pub(super) fn objects(config: Config) -> Result<(Vec<Value>, Bgp, Vec<Finding>)>
         passwords: bgp.passwords,
         is_optional: bgp.is_optional,
     };
-    // Convert all BGP objects or none, because only some of them could send routes that MetalLB does not.
+    // BGP is optional if layer 2 announces the same pools, and an error in it then need not stop the migration. All
+    // BGP objects are dropped in that case, because a subset could send routes that MetalLB does not.
     if bgp.is_optional && has_errors(&found) {
         bgp = Bgp::default();
         leave_out(&mut found);
@@ -75,8 +77,8 @@ fn validated<K: CustomResourceExt + DeserializeOwned, T, E: Display>(
     let mut converted = Vec::new();
     for BgpObject { origin, name, spec } in objects {
         let manifest = manifest(&kind, &json!({"name": name}), &spec);
-        let config = match excess(crd.pointer(SPEC_SCHEMA), &spec, "split the object") {
-            Some(excess) => Err(format!("In FerroLB's {kind}, spec{excess}")),
+        let config = match exceeded_limit(crd.pointer(SPEC_SCHEMA), &spec, "split the object") {
+            Some(exceeded_limit) => Err(format!("In FerroLB's {kind}, spec{exceeded_limit}")),
             None => {
                 validate(&K::deserialize(&manifest)?).map_err(|error| format!("FerroLB would reject {error}"))
             }
@@ -113,8 +115,12 @@ fn address_pools(
     let mut renamed = BTreeMap::new();
     for pool in pools {
         let spec = spec(&pool);
-        if let Some(excess) = excess(crd.pointer(SPEC_SCHEMA), &spec, "split the pool") {
-            bail!("{}: in the pool {:?}, spec{excess}", pool.origin, pool.name);
+        if let Some(exceeded_limit) = exceeded_limit(crd.pointer(SPEC_SCHEMA), &spec, "split the pool") {
+            bail!(
+                "{}: in the pool {:?}, spec{exceeded_limit}",
+                pool.origin,
+                pool.name
+            );
         }
         let mut name = pool.name;
         if !is_name(&name) || name.len() > MAX_NAME {
@@ -141,7 +147,7 @@ fn address_pools(
 
 /// The path of the first value that exceeds a limit of the CRD, with the limit and the fix.
 /// `split` is the fix for a long list.
-fn excess(schema: Option<&Value>, value: &Value, split: &str) -> Option<String> {
+fn exceeded_limit(schema: Option<&Value>, value: &Value, split: &str) -> Option<String> {
     let schema = schema?;
     let exceeded = |limit, size: usize| {
         schema
@@ -152,7 +158,7 @@ fn excess(schema: Option<&Value>, value: &Value, split: &str) -> Option<String> 
     match value {
         Value::Object(fields) => fields.iter().find_map(|(key, field)| {
             let field_schema = schema.get("properties")?.get(key);
-            let rest = excess(field_schema, field, split)?;
+            let rest = exceeded_limit(field_schema, field, split)?;
             Some(format!(".{key}{rest}"))
         }),
         Value::Array(items) => match exceeded("maxItems", items.len()) {
@@ -161,7 +167,7 @@ fn excess(schema: Option<&Value>, value: &Value, split: &str) -> Option<String> 
                 items.len()
             )),
             None => items.iter().enumerate().find_map(|(index, item)| {
-                let rest = excess(schema.get("items"), item, split)?;
+                let rest = exceeded_limit(schema.get("items"), item, split)?;
                 Some(format!("[{index}]{rest}"))
             }),
         },

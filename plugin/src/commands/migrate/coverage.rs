@@ -25,10 +25,10 @@ pub(super) struct Coverage {
 
 impl Coverage {
     /// Computes the coverage, and reports the Services that all advertisements of their pool leave out. `after`
-    /// must have the converted pools.
+    /// must have the converted pools, and `layout` maps each address to one of them.
     pub(super) fn of(after: &Snapshot, layout: &Layout, bgp: &Bgp, findings: &mut Vec<Finding>) -> Self {
         let mut coverage = Self::default();
-        let mut expected = Vec::new();
+        let mut should_be_announced = Vec::new();
         for (key, service) in after
             .services
             .iter()
@@ -57,16 +57,17 @@ impl Coverage {
                         .or_default()
                         .insert(advertisement.name.clone());
                 }
-                let is_silent = entries.is_empty() && exports.is_empty();
-                if !is_silent && !is_set(&pool.metadata, ADVERTISED_EXTERNALLY) {
-                    expected.push((key, address));
+                let pool_is_unannounced = entries.is_empty() && exports.is_empty();
+                if !pool_is_unannounced && !is_set(&pool.metadata, ADVERTISED_EXTERNALLY) {
+                    should_be_announced.push((key, address));
                 }
             }
         }
-        expected.retain(|(_, address)| {
+        // Check only now, because an address that several Services share is announced if any of them is selected.
+        should_be_announced.retain(|(_, address)| {
             !coverage.layer2.contains_key(address) && !coverage.routes.contains_key(address)
         });
-        findings.extend(expected.into_iter().map(|(key, address)| {
+        findings.extend(should_be_announced.into_iter().map(|(key, address)| {
             let message = format!("No advertisement selects it, so {address} stays unannounced.");
             Finding::new(Reason::NotAdvertised, format!("Service {key}"), message)
                 .with_fix("To announce it, give it the labels that an advertisement of its pool selects.")

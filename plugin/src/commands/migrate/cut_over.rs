@@ -3,6 +3,14 @@
 //! Only the node that announces an address has the conntrack entries of its connections, so the address must stay
 //! there. The pools therefore start without `layer2`, and get it once each claim is pinned to MetalLB's node.
 //! BGP cannot overlap in this way; see [`sessions`].
+//!
+//! For example, MetalLB announces a Service's address on n2, and the user has stopped MetalLB's controller:
+//!
+//! 1. The pool is *staged*: applied without `layer2` and `autoAssign`.
+//! 2. FerroLB's controller *adopts* the address: it creates a claim for the Service that already has it.
+//! 3. The claim is *pinned* to n2 with the annotation `ferrolb.io/move-to`.
+//! 4. The final pool is applied, so FerroLB's speaker on n2 becomes the owner.
+//! 5. The pin is removed, and the user can stop MetalLB's speakers.
 
 mod announcers;
 mod pins;
@@ -48,7 +56,9 @@ pub(super) async fn run(
     let sessions = Sessions::prepare(client, &snapshot, &namespace, migration, wait).await;
     let sessions = sessions.context("nothing was changed")?;
     if sessions.as_ref().is_some_and(Sessions::creates_peers) {
-        // MetalLB's sessions have ended and the API server still answers, so a refusal would only delay the routes.
+        // `ControlPlaneAddress` warns that kubectl may lose the API server when MetalLB's BGP sessions end. They
+        // have already ended, and the API server still answers. Stopping for that finding would only prolong the
+        // outage.
         migration
             .findings
             .retain(|finding| !finding.is(Reason::ControlPlaneAddress));
@@ -57,8 +67,9 @@ pub(super) async fn run(
         migration.conclusion = "Nothing was changed, because of the errors above.".to_owned();
         return Ok(());
     }
-    // A staged pool is first applied without announcements. An earlier run may be past that step.
-    let is_staged = |pool: &Value| {
+    // Stage a pool that is new, or still lacks its `layer2` entries. Staging one that an earlier run has completed
+    // would stop its announcements.
+    let needs_staging = |pool: &Value| {
         let existing = snapshot.pools.get(name(pool));
         let stays_silent = pool.pointer("/spec/layer2") == Some(&json!([]));
         existing.is_none_or(|existing| existing.spec.advertisements().is_empty() && !stays_silent)
@@ -66,8 +77,8 @@ pub(super) async fn run(
     let staged: Vec<Value> = migration
         .pools
         .iter()
-        .filter(|pool| is_staged(pool))
-        .map(passive)
+        .filter(|pool| needs_staging(pool))
+        .map(staged_form)
         .collect();
     let mut to_validate = Vec::from_iter(&staged);
     if sessions.is_some() {
@@ -81,14 +92,14 @@ pub(super) async fn run(
         snapshot.add_pool(parse(&planned));
     }
     let Some(sessions) = sessions else {
-        return switch(client, &mut snapshot, &staged, migration, wait)
+        return switch_layer2(client, &mut snapshot, &staged, migration, wait)
             .await
             .context(INTERRUPTED);
     };
     let steps = async {
         // The sessions come first, because the routers have no routes if MetalLB's have ended.
         sessions.start(client, &migration.bgp).await?;
-        switch(client, &mut snapshot, &staged, migration, wait).await?;
+        switch_layer2(client, &mut snapshot, &staged, migration, wait).await?;
         sessions.finish(client, &mut snapshot, migration, wait).await
     };
     steps.await.context("the cut-over is incomplete; run this again")
@@ -112,7 +123,7 @@ fn check_controller(controller: Option<Workload>) -> Option<Finding> {
 }
 
 /// Applies the `staged` pools, and then the final ones, which the snapshot already has.
-async fn switch(
+async fn switch_layer2(
     client: &Client,
     snapshot: &mut Snapshot,
     staged: &[Value],
@@ -120,8 +131,8 @@ async fn switch(
     wait: Wait,
 ) -> Result<()> {
     let staged_names: BTreeSet<_> = staged.iter().map(name).collect();
-    let expected = advertised(migration, |_| true);
-    let adopted = advertised(migration, |pool| staged_names.contains(pool));
+    let expected = layer2_addresses(migration, |_| true);
+    let to_adopt = layer2_addresses(migration, |pool| staged_names.contains(pool));
     let unowned = |now: &Snapshot| -> Vec<IpAddr> {
         expected
             .iter()
@@ -133,8 +144,8 @@ async fn switch(
     for pool in staged {
         apply(client, pool).await?;
     }
-    wait::for_claims(client, snapshot, wait, |now| unclaimed(now, &adopted).is_empty()).await?;
-    let late = unclaimed(snapshot, &adopted);
+    wait::for_claims(client, snapshot, wait, |now| unclaimed(now, &to_adopt).is_empty()).await?;
+    let late = unclaimed(snapshot, &to_adopt);
     if !late.is_empty() {
         time_out(migration, &late, "FerroLB's controller did not adopt it", wait);
         return Ok(());
@@ -181,9 +192,9 @@ fn time_out(migration: &mut Migration, addresses: &[IpAddr], what: &str, wait: W
         "The pools exist. Keep MetalLB's speakers running, fix the errors and run this again.".to_owned();
 }
 
-/// The pool without announcements and without `autoAssign`, which would renumber the Services of the pools that do
-/// not exist yet.
-fn passive(pool: &Value) -> Value {
+/// The pool without announcements and without `autoAssign`. Pools are created one at a time. With `autoAssign`, the
+/// first could give new addresses to the Services whose own pool does not exist yet.
+fn staged_form(pool: &Value) -> Value {
     let mut pool = pool.clone();
     if let Some(Value::Object(spec)) = pool.get_mut("spec") {
         spec.insert("autoAssign".to_owned(), json!(false));
@@ -219,7 +230,7 @@ fn name(object: &Value) -> &str {
 }
 
 /// The Services' current addresses that layer 2 announces, in the selected pools.
-fn advertised(migration: &Migration, selects: impl Fn(&str) -> bool) -> BTreeSet<IpAddr> {
+fn layer2_addresses(migration: &Migration, selects: impl Fn(&str) -> bool) -> BTreeSet<IpAddr> {
     let selected = migration.coverage.layer2.iter().filter(|(_, pool)| selects(pool));
     selected.map(|(address, _)| *address).collect()
 }

@@ -2,6 +2,9 @@
 //!
 //! A release, such as a Flux HelmRelease, takes its values from several *layers*: files, ConfigMaps, inline YAML
 //! and parameters. Later layers override earlier ones.
+//!
+//! The *product* is the load balancer that is being migrated from. For example, a HelmRelease of the chart
+//! `metallb` with `valuesFrom` and `values` yields one tree: the ConfigMap's values, overridden by the inline ones.
 
 mod inputs;
 mod releases;
@@ -46,6 +49,7 @@ pub(super) fn values(
     for release in objects.iter().flat_map(|object| releases::of(object, &inputs)) {
         found.extend(merger.select(product, &release, findings)?);
     }
+    // Values that no release refers to may be the product's too, as with a lone values.yaml.
     for object in objects {
         if !merger.used.contains(&ptr::from_ref(object))
             && let Some(release) = releases::unreferenced(object)
@@ -73,6 +77,8 @@ impl Merger<'_> {
                 Err(error) => errors.push(error),
             }
         }
+        // An umbrella chart has the product's values under the subchart's name. If there is no such key, the whole
+        // tree counts, provided that the chart's name or its values identify the product.
         let is_enabled =
             |values: &&Value| values.is_object() && values.get("enabled") != Some(&Value::Bool(false));
         let subchart = |name: &'static str| {
@@ -97,6 +103,7 @@ impl Merger<'_> {
             findings.extend(other_chart(product, release, &tree));
             return Ok(Vec::new());
         }
+        // Broken or missing layers are reported only now that the release is known to be the product's.
         for error in errors {
             if !self.has_pools {
                 return Err(error);

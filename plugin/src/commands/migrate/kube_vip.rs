@@ -1,7 +1,9 @@
-//! Reads kube-vip's configuration: the ranges of its cloud provider, and the settings of the pods that announce.
+//! Reads kube-vip's configuration: the address ranges of its *cloud provider*, which allocates, and the settings of
+//! its *agents*, the pods that announce.
 //!
 //! kube-vip announces any address that a Service names, whereas FerroLB needs it in a pool that admits the Service.
-//! The other addresses therefore get a pool of their own.
+//! For example, with `range-global: 192.0.2.10-192.0.2.20` and a Service that requests 192.0.2.50, the range
+//! becomes the pool `global`, and 192.0.2.50 goes into an extra pool named `static`.
 
 mod agents;
 mod known;
@@ -79,7 +81,7 @@ const UNSUPPORTED: [(&str, &str); 5] = [
 
 /// The addresses that Services have outside the provider's ranges, or on other interfaces.
 #[derive(Default)]
-struct Statics {
+struct StaticAddresses {
     all: AddressSet,
     by_interfaces: BTreeMap<Vec<String>, AddressSet>,
 }
@@ -90,10 +92,10 @@ fn read(source: &Source) -> Result<Config> {
     findings.extend(source.values.iter().filter_map(unknown_values));
     let mut ranges = provider::read(source, &agents, &mut findings)?;
     let why_no_pool = why_no_pool(&ranges, &agents, &findings);
-    let division = divide(&mut ranges, &agents, &mut findings);
+    let division = remove_overlaps(&mut ranges, &agents, &mut findings);
 
     // Find the addresses that no range can serve.
-    let mut statics = Statics::default();
+    let mut statics = StaticAddresses::default();
     for (key, service) in source
         .snapshot
         .services
@@ -102,7 +104,7 @@ fn read(source: &Source) -> Result<Config> {
     {
         findings.extend(unsupported(key, service, &agents));
         let pool_of = |address| {
-            // The converted pools have `avoidBuggyIPs`.
+            // The converted pools have `avoidBuggyIPs`, so they cannot serve an address that ends in .0 or .255.
             if is_buggy(address) {
                 return None;
             }
@@ -165,7 +167,8 @@ fn read(source: &Source) -> Result<Config> {
     })
 }
 
-/// The explanation in case no pool results. Only the control plane's address can leave all `ranges` empty.
+/// The explanation to print if no pool results. If there are `ranges` and still no pool, they must have held only
+/// the control plane's address, which is left out of all pools.
 fn why_no_pool(ranges: &[Ranges], agents: &Agents, findings: &[Finding]) -> Option<&'static str> {
     if agents.role == Role::ControlPlaneOnly {
         Some("kube-vip serves only the control plane, so there is no pool to convert")
@@ -196,7 +199,7 @@ fn unknown_values(values: &Values) -> Option<Finding> {
 }
 
 /// Removes the overlaps between the entries of `all`, and removes the control plane's address from them.
-fn divide(all: &mut [Ranges], agents: &Agents, findings: &mut Vec<Finding>) -> Division {
+fn remove_overlaps(all: &mut [Ranges], agents: &Agents, findings: &mut Vec<Finding>) -> Division {
     // Smallest first, because the inner of two nested ranges would otherwise be left empty.
     all.sort_by_cached_key(|entry| {
         entry.ranges.iter().fold(0_u128, |sum, range| {
@@ -288,7 +291,7 @@ fn unsupported(key: &ServiceKey, service: &Service, agents: &Agents) -> Vec<Find
     findings
 }
 
-impl Statics {
+impl StaticAddresses {
     /// Adds a Service's addresses, unless a single converted pool can serve them as kube-vip does.
     fn add<'a>(
         &mut self,
@@ -317,10 +320,10 @@ impl Statics {
         let pools = addresses
             .iter()
             .map(|address| Some(&pool_of(*address).filter(fits)?.name));
-        if pools
+        let all_fit_one_pool = pools
             .collect::<Option<BTreeSet<_>>>()
-            .is_some_and(|names| names.len() < 2)
-        {
+            .is_some_and(|names| names.len() < 2);
+        if all_fit_one_pool {
             return;
         }
         addresses.retain(|address| !self.all.contains(*address));

@@ -1,4 +1,8 @@
-//! Finds the pools that a selector can concern, without testing all of them.
+//! An index from labels to pools, which finds the pools that may match a label selector without testing all of
+//! them.
+//!
+//! For `zone in (a), tier in (x, y)`, a caller picks the requirement with the fewest pools, and tests the whole
+//! selector only on those. A pool is identified by its position in the caller's list.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,8 @@
 //! Finds addresses of the API server that the cut-over interrupts. A kubectl that uses such an address could not
 //! finish the cut-over.
+//!
+//! The cut-over is the switch from the old load balancer to FerroLB. An address is *interrupted* if the old one
+//! must stop announcing it before FerroLB can start.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

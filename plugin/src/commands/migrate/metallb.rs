@@ -1,4 +1,8 @@
 //! Reads MetalLB's pools and advertisements, in each of its [`formats`].
+//!
+//! From newest to oldest, these are IPAddressPools with separate advertisements, MetalLB's own legacy AddressPool
+//! resource, and a configuration file. An upgraded cluster may have several. For example, a ConfigMap beside
+//! IPAddressPools is reported and not converted, because MetalLB no longer reads it.
 
 mod advertisements;
 mod bgp;
@@ -120,22 +124,26 @@ fn read(source: &Source) -> Result<Config> {
     let values = source.values.iter();
     let values =
         values.filter_map(|values| Some((&values.origin, "configInline", values.tree.get("configInline")?)));
-    let wanted = settings::config_map_name(source);
+    let configured_name = settings::config_map_name(source);
     let names = source
         .objects
         .iter()
         .filter(|object| is_config_map(object))
         .map(Manifest::name);
-    let used = names.min_by_key(|name| *name != wanted).unwrap_or_default();
+    // MetalLB reads one ConfigMap. Take the one with the configured name, or else the first.
+    let config_map_in_use = names
+        .min_by_key(|name| *name != configured_name)
+        .unwrap_or_default();
     for (object, field, content) in objects.chain(values) {
         match config_file(object, field, content)? {
             Some(_) if has_ip_address_pools => reader.config.findings.push(superseded(
                 object,
                 "It is ignored, because a MetalLB that has IPAddressPools does not read it.",
             )),
-            Some(_) if is_config_map(object) && object.name() != used => {
-                let message =
-                    format!("It is ignored, because MetalLB reads only one ConfigMap, taken to be {used}.");
+            Some(_) if is_config_map(object) && object.name() != config_map_in_use => {
+                let message = format!(
+                    "It is ignored, because MetalLB reads only one ConfigMap, taken to be {config_map_in_use}."
+                );
                 let finding = Finding::new(Reason::Superseded, object.describe(), message);
                 let fix = "If MetalLB's --config flag names this one, pass it alone with -f.";
                 reader.config.findings.push(finding.with_fix(fix));

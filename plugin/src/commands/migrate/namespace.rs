@@ -1,4 +1,7 @@
 //! Finds the namespace of a product's configuration, and drops the objects of other namespaces.
+//!
+//! The product is the load balancer that is being migrated from. MetalLB, for example, ignores pools outside its
+//! own namespace, so converting them would put unused addresses into service.
 
 use std::collections::BTreeSet;
 
@@ -29,9 +32,11 @@ pub(super) fn of_controllers<'a>(
     Some(first)
 }
 
-/// The namespace to convert: `asked` (from `-n`) unless that leaves no pool, and otherwise the namespace of the
-/// first pool. Fails if pools are in several namespaces and another one is more likely, or if they all have an
-/// older format.
+/// The namespace to convert, or `None` if no pool names one.
+///
+/// `asked` (from `-n`) wins, unless all pools are elsewhere. Otherwise the first pool's namespace is taken. If
+/// other namespaces have pools too, this fails rather than guess when one of them looks more like the product's, or
+/// when no pool is of the product's current resource kind.
 pub(super) fn of_files(
     product: &Product,
     objects: &[Manifest],
@@ -59,23 +64,23 @@ pub(super) fn of_files(
     let Some(first) = named.next() else {
         return Ok(None);
     };
-    let rivals: BTreeSet<&str> = named.filter(|namespace| *namespace != first).collect();
-    let advertised: BTreeSet<&str> = others.into_iter().map(Manifest::namespace).collect();
+    let other_namespaces: BTreeSet<&str> = named.filter(|namespace| *namespace != first).collect();
+    let with_related_objects: BTreeSet<&str> = others.into_iter().map(Manifest::namespace).collect();
     let likelihood = |namespace: &str| {
         let hints = [
-            advertised.contains(namespace),
+            with_related_objects.contains(namespace),
             namespace.contains(product.name),
             namespace != "default",
         ];
         hints.into_iter().filter(|applies| *applies).count()
     };
     ensure!(
-        rivals
+        other_namespaces
             .iter()
-            .all(|rival| has_current && likelihood(rival) <= likelihood(first)),
+            .all(|other| has_current && likelihood(other) <= likelihood(first)),
         "{}'s pools are in several namespaces: {first}, {}. Pass the one to convert with -n",
         product.title,
-        list(rivals.iter().take(9)),
+        list(other_namespaces.iter().take(9)),
     );
     Ok(Some(first.to_owned()))
 }

@@ -29,15 +29,18 @@ pub(super) struct Product {
     pub(super) is_values: fn(&Value) -> bool,
     /// A top-level Helm value that identifies the product's chart even if that is renamed.
     pub(super) unique_value: Option<&'static str>,
+    /// Whether the object defines address pools.
     pub(super) has_pools: fn(&Manifest) -> bool,
     /// Whether the object counts only in the product's own namespace.
     pub(super) is_namespaced: fn(&Manifest) -> bool,
     /// If the workload is the product's controller, the namespace from which it reads its configuration.
     pub(super) controlled_namespace: fn(&Workload) -> Option<&str>,
     pub(super) default_namespace: &'static str,
+    /// The product's Service annotations, for warnings about those that are not converted.
     pub(super) annotations: Annotations,
     /// Whether the product must stop announcing on layer 2 before FerroLB starts.
     pub(super) stops_first: bool,
+    /// Converts the collected objects and Helm values to the form that all products share.
     pub(super) read: fn(&Source) -> Result<Config>,
 }
 

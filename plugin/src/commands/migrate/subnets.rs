@@ -1,7 +1,8 @@
-//! Narrows announcements on all interfaces to the pool's own subnet, where the speakers report that subnet.
+//! Narrows a converted pool's `interfaces: ["*"]` to FerroLB's default, the interfaces on the address's subnet.
 //!
-//! The datapath does not steer an address on the interface of another network. Without the subnet, `*` stays, because
-//! the clients may be on a VLAN in which the nodes have no address.
+//! MetalLB and Cilium announce on all interfaces, but the datapath does not steer traffic that arrives on the
+//! interface of another network. The default is therefore better if every selected node reports a subnet that
+//! contains the pool. Otherwise `*` stays, because the clients may be on a VLAN in which the nodes have no address.
 
 use std::rc::Rc;
 
@@ -27,7 +28,7 @@ pub(super) fn narrow(pools: &mut [Pool], snapshot: &Snapshot) {
 
 fn selected_networks<'a>(layer2: &Layer2, snapshot: &'a Snapshot) -> Vec<&'a Network> {
     let selectors = &layer2.node_selectors;
-    let networks = snapshot.states.current.iter().filter_map(|(node, report)| {
+    let networks = snapshot.node_states.current.iter().filter_map(|(node, report)| {
         let labels = snapshot.nodes.get(node)?.labels();
         let is_selected = selectors.is_empty() || selectors.iter().any(|raw| selector(raw).matches(labels));
         is_selected.then_some(&report.network)

@@ -25,7 +25,7 @@ pub(super) fn last_resort(snapshot: &Snapshot, node: &str) -> Vec<IpAddr> {
 
 /// Whether a speaker that can still report has routes.
 pub(super) fn has_any(snapshot: &Snapshot, node: &str) -> bool {
-    let report = snapshot.states.current.get(node);
+    let report = snapshot.node_states.current.get(node);
     snapshot.is_reachable(node) && report.is_some_and(|report| report.bgp.iter().any(has_routes))
 }
 

@@ -1,4 +1,8 @@
 //! What a router must be told, independently of its software.
+//!
+//! For example, a BGPPeer for the router 192.0.2.1 selects two nodes in 192.0.2.0/24. The [`Plan`] then has one
+//! [`Group`], with both nodes as neighbors, that subnet as a listen range for future nodes, and the advertised
+//! pools as the accepted prefixes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -150,8 +154,8 @@ impl<'a> Group<'a> {
     fn add_node(&mut self, snapshot: &Snapshot, node: &'a str) {
         let router = self.peer.address.ip();
         let subnets = snapshot.lans(node);
-        let around = |address| subnet::smallest(subnets.iter().copied(), address);
-        let shared = around(router);
+        let subnet_of = |address| subnet::smallest(subnets.iter().copied(), address);
+        let shared = subnet_of(router);
         self.is_multihop |= shared.is_none() && !subnets.is_empty();
         if let Some(source) = self.peer.source_address {
             self.neighbors.insert(source, node);
@@ -168,7 +172,7 @@ impl<'a> Group<'a> {
         let range = if self.peer.password_key.is_some() {
             None
         } else {
-            shared.or_else(|| address.and_then(around))
+            shared.or_else(|| address.and_then(subnet_of))
         };
         self.neighbors.extend(address.map(|address| (address, node)));
         self.ranges.extend(range);

@@ -1,4 +1,7 @@
 //! The prefixes that a router accepts from the nodes.
+//!
+//! For the pool 192.0.2.16/28 with an aggregation length of 24, these are 192.0.2.16/28 with all longer prefixes,
+//! and exactly 192.0.2.0/24.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -21,6 +24,7 @@ pub(super) struct Prefix {
 /// Everything within the advertised pools, and exactly those aggregates that reach beyond them.
 pub(super) fn of(snapshot: &Snapshot, peer: &Peer) -> BTreeSet<Prefix> {
     let mut prefixes = BTreeSet::new();
+    // A pool's share is the set of addresses that belong to it, after exclusions and overlaps with other pools.
     for (pool, share) in forecast::layout(snapshot).shares() {
         let mut advertisements = snapshot.advertisements_of(pool.as_str());
         advertisements.retain(|advertisement| advertisement.peers.includes(&peer.name, &peer.labels));

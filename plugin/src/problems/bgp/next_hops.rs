@@ -39,7 +39,7 @@ fn of_next_hop(snapshot: &Snapshot, peer: &Peer, address: IpAddr) -> Option<Find
     }
     let may_reach = |node: &str| {
         snapshot
-            .states
+            .node_states
             .current
             .get(node)
             .is_some_and(|report| report.network.truncated)

@@ -70,7 +70,7 @@ fn of_session(session: &BgpSession) -> Option<Finding> {
 pub(super) fn missing(snapshot: &Snapshot, peer: &Peer) -> Option<Finding> {
     let mut nodes = snapshot.nodes_of(peer);
     nodes.retain(|node| {
-        let report = snapshot.states.current.get(*node);
+        let report = snapshot.node_states.current.get(*node);
         snapshot.is_reachable(node)
             && report.is_some_and(|report| report.bgp.iter().all(|session| session.peer != peer.name))
     });

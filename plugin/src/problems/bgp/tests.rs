@@ -266,7 +266,7 @@ fn reports_a_misspelled_peer_before_its_symptoms() {
         reasons(&all(&snapshot, None)),
         ["BGPPeerNotFound", "NoBGPSession", "NoBGPAdvertisement"]
     );
-    let explained = super::around(&snapshot, ROUTED_VIP.parse().unwrap());
+    let explained = super::of_address(&snapshot, ROUTED_VIP.parse().unwrap());
     assert_eq!(reasons(&explained), ["BGPPeerNotFound"]);
     assert_eq!(explained[0].severity, Severity::Error);
 }

@@ -1,4 +1,11 @@
 //! Combines the outcome of connections with the cluster's objects into a likely cause.
+//!
+//! `doctor --connect` has tried each port of each VIP from this machine. The evidence is what else worked, the
+//! problems that the cluster reports, and the *address check*, in which other speakers test a VIP through its owner
+//! with ARP or NDP and then TCP.
+//!
+//! For example, port 443 of a VIP times out while port 80 connects. ARP and routing must then work, so unless the
+//! cluster reports a problem such as a missing endpoint, the likely cause is a firewall.
 
 use std::net::IpAddr;
 
@@ -32,6 +39,7 @@ struct Failure<'a> {
     snapshot: &'a Snapshot,
     routing: &'a Routing<'a>,
     placement: &'a Placement<'a>,
+    /// The result of the speakers' address check for this address.
     check: CheckState<'a>,
     /// Every port that was tried, of all Services.
     all: &'a [Connection],
@@ -76,13 +84,13 @@ pub(super) fn findings(snapshot: &Snapshot, all: &[Connection]) -> Vec<Finding> 
         });
     failures
         .map(|failure| failure.finding())
-        .chain(on_node(snapshot, all))
+        .chain(warn_if_on_node(snapshot, all))
         .collect()
 }
 
 /// Warns if this machine is a node, because kube-proxy translates a node's own connections before they reach the
 /// LAN.
-fn on_node(snapshot: &Snapshot, all: &[Connection]) -> Option<Finding> {
+fn warn_if_on_node(snapshot: &Snapshot, all: &[Connection]) -> Option<Finding> {
     let (name, _) = snapshot.nodes.iter().find(|(_, node)| {
         let own = own_addresses(node);
         all.iter()
@@ -162,12 +170,15 @@ impl Failure<'_> {
             }
             (Some(source), _) => source,
         };
-        if let Some(known) = self.known(source) {
-            let fix = known
+        if let Some(cluster_problem) = self.cluster_problem(source) {
+            let fix = cluster_problem
                 .fix
                 .unwrap_or_else(|| format!("See: kubectl ferrolb explain {}", self.first.service));
             return (
-                format!("The likely cause is {}: {}", known.reason, known.message),
+                format!(
+                    "The likely cause is {}: {}",
+                    cluster_problem.reason, cluster_problem.message
+                ),
                 fix,
             );
         }
@@ -190,9 +201,9 @@ impl Failure<'_> {
             );
         }
         if self.snapshot.is_advertised(address) && self.snapshot.subnet(address).is_none() {
-            return self.routed(source);
+            return self.on_bgp(source);
         }
-        let Some(owner) = self.snapshot.announcement(address) else {
+        let Some(owner) = self.snapshot.owner_details(address) else {
             return cause(
                 "No node announces the address.",
                 &format!("See: kubectl ferrolb explain {address}"),
@@ -206,7 +217,7 @@ impl Failure<'_> {
         let address = self.first.address;
         let outcome = self.first.result;
         if self.has_answer(|other| other == address) {
-            return self.filtered(
+            return self.blame_firewall(
                 owner,
                 "Another port of the address answers, so ARP and routing work.",
             );
@@ -231,6 +242,8 @@ impl Failure<'_> {
                 ),
             );
         }
+        // "Host unreachable" usually means that ARP or NDP failed. If other nodes can resolve the address, the
+        // owner does reply, so the fault is closer to this machine.
         match outcome {
             Outcome::HostUnreachable if self.check.resolves() => cause(
                 &format!(
@@ -242,9 +255,10 @@ impl Failure<'_> {
             ),
             Outcome::HostUnreachable => unresolved(owner),
             // Only Linux reports a failed ARP request within the time limit.
-            _ if cfg!(target_os = "linux") => self.filtered(owner, "ARP did not fail."),
+            _ if cfg!(target_os = "linux") => self.blame_firewall(owner, "ARP did not fail."),
             _ => {
-                let (cause, fix) = self.filtered(owner, "This system does not report whether ARP failed.");
+                let (cause, fix) =
+                    self.blame_firewall(owner, "This system does not report whether ARP failed.");
                 (
                     cause,
                     format!(
@@ -256,13 +270,13 @@ impl Failure<'_> {
     }
 
     /// The cluster's first problem that can have this outcome.
-    fn known(&self, source: IpAddr) -> Option<Finding> {
+    fn cluster_problem(&self, source: IpAddr) -> Option<Finding> {
         let snapshot = self.snapshot;
         let key = &self.first.service;
         let address = self.first.address;
         let claim = snapshot.claims.get(&address)?;
         let owner = snapshot.owner(address);
-        let mut found = Vec::from_iter(problems::absence(snapshot));
+        let mut found = Vec::from_iter(problems::of_missing_installation(snapshot));
         found.extend(problems::of_claim(snapshot, address, claim));
         found.extend(self.failed_check());
         found.extend(problems::bgp::of_route(snapshot, self.routing, address));
@@ -313,6 +327,8 @@ impl Failure<'_> {
                 !self.first.is_udp && self.ports.iter().any(|port| check.port == Some(i32::from(*port)));
             snapshot.owner(address) == Some(node)
                 && match Reason::from_code(&check.reason) {
+                    // A closed port explains only a refusal at that port. Other failures explain any outcome,
+                    // except a refusal at another port.
                     Some(Reason::PortClosed) => is_refused && has_port,
                     _ => !is_refused || has_port,
                 }
@@ -336,7 +352,7 @@ impl Failure<'_> {
         let address = self.first.address;
         let node = &owner.node;
         if working != node {
-            let (cause, fix) = self.filtered(
+            let (cause, fix) = self.blame_firewall(
                 owner,
                 &format!("The node port works on {working}, but not on {node}."),
             );
@@ -345,6 +361,8 @@ impl Failure<'_> {
                 format!("{fix} Or run: kubectl ferrolb move {address} {working}"),
             ));
         }
+        // The owner works at its own address. If other nodes can also resolve the VIP, suspect the ARP or NDP entry
+        // of the last hop. Otherwise the node port proves nothing.
         let host = self.remote_lan(source).map_or("this machine", |_| "the router");
         let cause = format!(
             "The node port works on {node}, and the address check has found no fault in ARP or NDP. The likely cause is a static ARP or NDP entry on {host}, or a firewall rule for this address."
@@ -395,7 +413,7 @@ impl Failure<'_> {
     }
 
     /// The cause for a BGP address, which clients reach through a router.
-    fn routed(&self, source: IpAddr) -> Cause {
+    fn on_bgp(&self, source: IpAddr) -> Cause {
         let snapshot = self.snapshot;
         let address = self.first.address;
         let outcome = self.first.result;
@@ -422,7 +440,7 @@ impl Failure<'_> {
     }
 
     /// Blames a firewall. `evidence` is the opening sentence, which rules out other causes.
-    fn filtered(&self, owner: &ClaimOwner, evidence: &str) -> Cause {
+    fn blame_firewall(&self, owner: &ClaimOwner, evidence: &str) -> Cause {
         let node = &owner.node;
         if self.passes_check() {
             let cause = format!(
@@ -457,6 +475,7 @@ impl Failure<'_> {
     }
 }
 
+/// The cause if the address seems to get no ARP or NDP reply, although it has an owner.
 fn unresolved(owner: &ClaimOwner) -> Cause {
     let node = &owner.node;
     let interfaces = list(&owner.interfaces);

@@ -33,9 +33,9 @@ pub(super) fn check(
         if tried().count() == 0 {
             return None;
         }
-        let owner = snapshot.announcement(address)?;
+        let owner = snapshot.owner_details(address)?;
         let expected = owner.mac_address.as_ref()?;
-        let state = snapshot.states.current.get(&owner.node);
+        let state = snapshot.node_states.current.get(&owner.node);
         let may_belong_to_owner = match state {
             Some(state) => state
                 .network

@@ -1,4 +1,8 @@
-//! Locates a timeout by trying the Service's node port, which takes the same path except for resolving the VIP.
+//! Narrows down why a connection to a VIP timed out, by connecting to the Service's node port instead.
+//!
+//! A node port leads to the same pods, but at the node's own address. If it works on the VIP's owner, the fault
+//! concerns only the VIP, as with a wrong ARP entry. If it works only on another node, the fault is on the owner or
+//! on the way to it.
 
 use std::net::SocketAddr;
 
@@ -13,7 +17,8 @@ use crate::snapshot::{Snapshot, internal_ips};
 /// The number of nodes to try: the owner and two others.
 const MAX_NODES: usize = 3;
 
-/// The owner if its node port connects, or else another node whose port does.
+/// The name of the first node whose node port connects, starting with the owner. Each node is tried at its
+/// InternalIP in the VIP's subnet. `None` if no node connects, or if the owner cannot be tried.
 pub(super) async fn first_working(snapshot: &Snapshot, failed: &Connection) -> Option<String> {
     let address = failed.address;
     let owner = snapshot.owner(failed.address)?;

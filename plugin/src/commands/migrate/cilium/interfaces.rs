@@ -1,4 +1,7 @@
 //! Converts Cilium's regular expressions for interfaces to FerroLB's patterns, whose only wildcard is `*`.
+//!
+//! For example, `^eth[01]$` becomes exactly `eth0` and `eth1`. `^eth\d$` becomes `eth*`, which matches more names
+//! and so gets a warning.
 
 use regex_syntax::ast::parse::Parser;
 use regex_syntax::ast::{AssertionKind, Ast, ClassPerlKind, Repetition, RepetitionKind};
@@ -78,7 +81,8 @@ fn anchored(expanded: &str) -> Option<String> {
     while pattern.contains("**") {
         pattern = pattern.replace("**", "*");
     }
-    // Nothing is left for wildcards to match, and they would exceed the CRD's limit.
+    // If the literal characters already fill an interface name, each `*` can match only the empty string. Drop the
+    // wildcards, which could make the pattern longer than the CRD allows.
     if pattern.replace('*', "").len() >= MAX_NAME {
         pattern.retain(|c| c != '*');
     }
@@ -153,7 +157,8 @@ impl Expansion<'_> {
         if *kind == RepetitionKind::ZeroOrOne {
             return Some([options, vec![String::new()]].concat());
         }
-        // At the open end of an expression, a repetition changes nothing.
+        // A `*` or `+` at the very end loses no precision: without a `$` after it, the expression accepts any
+        // suffix anyway. Every other repetition is narrower than the wildcard that replaces it.
         self.is_widened |= !is_unbounded || repetition.span.end.offset < self.expression.len();
         Some(match kind {
             RepetitionKind::OneOrMore => options.iter().map(|option| format!("{option}*")).collect(),

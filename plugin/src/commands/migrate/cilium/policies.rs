@@ -1,6 +1,9 @@
 //! Gives each pool the `layer2` entries of the CiliumL2AnnouncementPolicies that select its Services.
 //!
 //! An entry keeps the policy's Service selector, unless the pool's own selector implies it.
+//!
+//! For example, a policy selects `tier=a`. A pool for `tier=a` gets an entry without a selector, a pool for all
+//! Services gets one with `tier=a`, and a pool for `tier=b` gets none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -33,9 +36,11 @@ struct PolicySpec {
     rest: Rest,
 }
 
-/// The pools' selectors, by position.
+/// The pools' Service selectors, indexed so that a policy need not be compared with every pool. A pool is
+/// identified by its position in `Config::pools`.
 struct Pools<'a> {
     selectors: &'a [Selector],
+    /// The pools by the label values that their `In` requirements list.
     by_value: LabelIndex<'a>,
     /// For each label key, the pools whose selector has no `In` requirement for it. Filled on demand.
     unlisted: BTreeMap<String, Vec<usize>>,
@@ -67,9 +72,9 @@ pub(super) fn apply(source: &Source, config: &mut Config, selectors: &[Selector]
             service_selectors: vec![services],
             ..Layer2::clone(&layer2)
         });
-        for (position, is_whole) in covered {
+        for (position, selects_all) in covered {
             if let Some(pool) = config.pools.get_mut(position) {
-                pool.announce(if is_whole { &layer2 } else { &selective })?;
+                pool.announce(if selects_all { &layer2 } else { &selective })?;
             }
         }
     }
@@ -131,8 +136,9 @@ impl<'a> Pools<'a> {
     /// The pools whose Services a policy can select, each with whether it selects them all.
     fn covered_by(&mut self, policy: &Selector) -> Vec<(usize, bool)> {
         let all = self.selectors.iter().enumerate();
-        // A pool that lists only other values for one of the policy's keys cannot match.
-        let candidates: BTreeSet<usize> = match self.by_value.narrowest(policy) {
+        // Take the policy's most selective `key in (values)` requirement. A pool can match only if it lists one of
+        // these values too, or has no `In` requirement for that key.
+        let possible_pools: BTreeSet<usize> = match self.by_value.narrowest(policy) {
             Some((key, values)) => {
                 let unlisted = all.filter(|(_, pool)| listed_values(pool).all(|(listed, _)| listed != key));
                 let unlisted = self
@@ -149,11 +155,11 @@ impl<'a> Pools<'a> {
             None => all.map(|(position, _)| position).collect(),
         };
         let mut covered = Vec::new();
-        for position in candidates {
+        for position in possible_pools {
             let Some(pool) = self.selectors.get(position) else {
                 continue;
             };
-            let verdict = selectors::covers(policy, pool);
+            let verdict = selectors::selects_pool_services(policy, pool);
             let selects_none = verdict == Some(false);
             let selects_all = verdict == Some(true);
             if !selects_none {

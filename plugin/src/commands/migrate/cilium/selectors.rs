@@ -1,4 +1,7 @@
 //! Cilium's Service selectors, in which two keys stand for the Service's namespace and name.
+//!
+//! Both a pool and an L2 announcement policy have such a selector. If a pool has `tier in (a, b)`, a policy with
+//! `tier exists` selects all of the pool's Services, one with `tier=c` none, and one with `tier=a` only some.
 
 use ferrolb_core::k8s::selector::{Labels, Requirement, Selector};
 use ferrolb_core::resources::selection::{NAME_KEY, NAMESPACE_KEY};
@@ -6,8 +9,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelecto
 
 use crate::commands::migrate::config::Allocation;
 
-/// Converts a pool's Service selector. Also returns whether it had requirements on the Service's name, which
-/// FerroLB cannot express.
+/// Splits a pool's Service selector into FerroLB's separate restrictions on namespaces and on Service labels. Also
+/// returns whether it had requirements on the Service's name, which FerroLB cannot express.
 pub(super) fn allocation(selector: &LabelSelector) -> (Allocation, bool) {
     let mut labels = selector.match_labels.clone().unwrap_or_default();
     let mut expressions = selector.match_expressions.clone().unwrap_or_default();
@@ -54,13 +57,13 @@ fn non_empty(labels: Labels, expressions: Vec<LabelSelectorRequirement>) -> Opti
 
 /// Whether `policy` selects the Services that `pool` selects: `Some(true)` for all of them, `Some(false)` for none,
 /// and `None` if that depends on their labels.
-pub(super) fn covers(policy: &Selector, pool: &Selector) -> Option<bool> {
+pub(super) fn selects_pool_services(policy: &Selector, pool: &Selector) -> Option<bool> {
     let mut result = Some(true);
     for wanted in &policy.requirements {
         let known = || {
             pool.requirements
                 .iter()
-                .filter_map(|given| decides(given, wanted))
+                .filter_map(|given| implies(given, wanted))
         };
         if known().any(|is_met| !is_met) {
             return Some(false);
@@ -73,7 +76,7 @@ pub(super) fn covers(policy: &Selector, pool: &Selector) -> Option<bool> {
 }
 
 /// Whether labels that meet `given` also meet `wanted`. `None` if `given` does not decide that.
-fn decides(given: &Requirement, wanted: &Requirement) -> Option<bool> {
+fn implies(given: &Requirement, wanted: &Requirement) -> Option<bool> {
     use Requirement::{DoesNotExist, Exists, In, NotIn};
     match (given, wanted) {
         _ if given == wanted => Some(true),
@@ -133,7 +136,7 @@ mod tests {
             .iter()
             .flat_map(|a| selectors.iter().map(move |b| (a, b)))
         {
-            let Some(verdict) = covers(policy, pool) else {
+            let Some(verdict) = selects_pool_services(policy, pool) else {
                 continue;
             };
             verdicts += 1;

@@ -45,8 +45,9 @@ impl Pins {
         }
     }
 
-    /// Whether every pinned address is on its node, or cannot get there. Waiting is worthwhile even if another node
-    /// took the address first, because idle connections survive the detour.
+    /// Whether every pinned address is on its node, or cannot get there. If another node took the address first, it
+    /// is still worth waiting: MetalLB's node keeps its conntrack entries, so connections that sent nothing
+    /// meanwhile work again once the address is back.
     pub(super) fn have_settled(&self, now: &Snapshot) -> bool {
         let placement = Placement::planned(now);
         self.nodes.iter().flatten().all(|(address, node)| {

@@ -1,8 +1,14 @@
 //! Hands the BGP sessions over from MetalLB.
 //!
-//! A router takes one session per node address, and may drop the established one for a second. The BGPPeers are
-//! therefore created only once MetalLB's pods are gone. A first run prepares everything else, so that the second,
-//! during which the routers have no routes, is short.
+//! A router takes one session per node address, and may drop the established session when another connection
+//! arrives. FerroLB's BGPPeers are therefore created only once MetalLB's pods are gone, so the user runs the
+//! command twice:
+//!
+//! 1. While MetalLB's speakers run, it creates the pools and advertisements, and prints how to stop the speakers.
+//! 2. Once they have stopped, it creates the BGPPeers and waits for the routes. The routers have no routes
+//!    meanwhile.
+//!
+//! Each run calls [`Sessions::prepare`] and [`Sessions::start`], applies the pools, and calls [`Sessions::finish`].
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -33,6 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What the BGP part of the cut-over found before it changed anything.
 pub(super) struct Sessions {
+    /// Whether MetalLB's speakers still run.
     speakers: Speakers,
     /// The converted peers that already exist.
     existing: Vec<String>,
@@ -50,6 +57,7 @@ impl Sessions {
         if migration.bgp.peers.is_empty() {
             return Ok(None);
         }
+        // If layer 2 announces every pool that BGP does, a failed check only drops BGP from the cut-over.
         let is_optional = layer2_suffices(migration);
         match Self::check(client, snapshot, namespace, migration, wait).await {
             Ok(_) if is_optional && has_errors(&migration.findings) => {}
@@ -72,7 +80,7 @@ impl Sessions {
             bail!("the CRD bgppeers.{GROUP} is not in this cluster. Upgrade FerroLB and its CRDs");
         };
         ensure!(
-            snapshot.states.skipped.is_none(),
+            snapshot.node_states.skipped.is_none(),
             "cannot list the NodeStates, which show the BGP sessions. Check your permissions"
         );
         let Migration { bgp, findings, .. } = migration;
@@ -121,8 +129,8 @@ impl Sessions {
         migration: &mut Migration,
         wait: Wait,
     ) -> Result<()> {
-        // If layer 2 suffices, BGP errors become warnings. Not so once FerroLB has peers, because a failure then
-        // costs routes.
+        // If layer 2 suffices and FerroLB has no BGPPeers yet, BGP errors become warnings. Once it has peers, the
+        // routers depend on FerroLB's sessions, so the errors remain errors.
         let has_peers = self.creates_peers() || !self.existing.is_empty();
         let layer2_conclusion =
             (layer2_suffices(migration) && !has_peers).then(|| migration.conclusion.clone());
@@ -147,10 +155,10 @@ impl Sessions {
         wait: Wait,
     ) -> Result<()> {
         let routes = migration.coverage.routes.clone();
-        let vacant = |now: &Snapshot| unclaimed(now, routes.keys());
+        let without_claim = |now: &Snapshot| unclaimed(now, routes.keys());
         if !has_errors(&migration.findings) {
-            wait::for_claims(client, snapshot, wait, |now| vacant(now).is_empty()).await?;
-            let late = vacant(snapshot);
+            wait::for_claims(client, snapshot, wait, |now| without_claim(now).is_empty()).await?;
+            let late = without_claim(snapshot);
             if !late.is_empty() {
                 time_out(migration, &late, "FerroLB's controller did not adopt it", wait);
             }
@@ -166,9 +174,9 @@ impl Sessions {
         let started = Instant::now();
         loop {
             let states = client.list::<NodeState>(Selector::ALL).await?;
-            snapshot.states = NodeStates::of(snapshot, states.into_iter().flatten());
-            let is_done =
-                unrouted(snapshot, &routes).is_empty() && silent_peers(snapshot, &migration.bgp).is_empty();
+            snapshot.node_states = NodeStates::of(snapshot, states.into_iter().flatten());
+            let is_done = unrouted(snapshot, &routes).is_empty()
+                && peers_without_session(snapshot, &migration.bgp).is_empty();
             if is_done || started.elapsed() >= wait.timeout {
                 conclude(snapshot, &routes, migration, wait);
                 return Ok(());
@@ -177,7 +185,8 @@ impl Sessions {
         }
     }
 
-    /// Reports the state of MetalLB's speakers, and returns whether the peers were created.
+    /// Reports the state of MetalLB's speakers, and returns whether the peers were created. `is_prepared` is
+    /// whether all steps so far have succeeded.
     fn report(self, migration: &mut Migration, is_prepared: bool, wait: Wait) -> bool {
         let findings = &mut migration.findings;
         match self.speakers {
@@ -267,7 +276,7 @@ fn missing_passwords(bgp: &Bgp, secret: Option<&Secret>, snapshot: &Snapshot) ->
 }
 
 fn sessions(snapshot: &Snapshot) -> impl Iterator<Item = (&str, &[BgpSession])> {
-    let reports = snapshot.states.current.iter();
+    let reports = snapshot.node_states.current.iter();
     reports.map(|(node, report)| (node.as_str(), report.bgp.as_slice()))
 }
 
@@ -284,7 +293,7 @@ fn unrouted(snapshot: &Snapshot, routes: &Routes) -> Vec<IpAddr> {
 }
 
 /// The peers with which no node has a session.
-fn silent_peers<'a>(snapshot: &Snapshot, bgp: &'a Bgp) -> Vec<&'a str> {
+fn peers_without_session<'a>(snapshot: &Snapshot, bgp: &'a Bgp) -> Vec<&'a str> {
     let is_up = |name: &str| {
         sessions(snapshot)
             .flat_map(|(_, all)| all)
@@ -296,7 +305,7 @@ fn silent_peers<'a>(snapshot: &Snapshot, bgp: &'a Bgp) -> Vec<&'a str> {
 
 /// Reports the sessions that are still down and the addresses without a route, and sets the conclusion.
 fn conclude(snapshot: &Snapshot, routes: &Routes, migration: &mut Migration, wait: Wait) {
-    let mut unexplained = silent_peers(snapshot, &migration.bgp);
+    let mut unexplained = peers_without_session(snapshot, &migration.bgp);
     for (node, all) in sessions(snapshot) {
         for session in all.iter().filter(|session| !session.is_established()) {
             let Some(error) = &session.last_error else {

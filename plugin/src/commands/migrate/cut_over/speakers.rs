@@ -67,7 +67,8 @@ impl Speakers {
                 commands.push(stop_command(&workload));
             }
         }
-        // A DaemonSet's status does not tell when its pods have exited. The Deployments of frr-k8s share its image.
+        // A DaemonSet's status does not tell when its pods have exited, so look at the pods. Skip those of
+        // Deployments: frr-k8s has some that use its image but hold no sessions.
         let is_daemon = |pod: &Pod| {
             pod.owner_references()
                 .iter()

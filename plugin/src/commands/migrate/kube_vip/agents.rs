@@ -1,4 +1,7 @@
 //! The settings of the kube-vip pods that announce addresses: in a DaemonSet, a static Pod or the chart's values.
+//!
+//! Each such installation is an *agent*. A cluster may have several, such as a static pod for the control plane's
+//! address and a DaemonSet for Services. [`Agents`] merges their settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +38,7 @@ pub(super) struct Agents {
     replacement: Replacement,
 }
 
-/// What the pods in the input announce. Of several installations, the greatest counts.
+/// What kube-vip announces. If the installations differ, the variant that is declared last wins.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Role {
     #[default]
@@ -85,6 +88,7 @@ impl Agents {
         }
         agents.interfaces.sort();
         agents.interfaces.dedup();
+        // The input does not show how Services are announced, so assume ARP and kube-vip's default classes.
         if agents.role != Role::Services {
             agents.has_layer2 = true;
             agents.classes.extend([None, Some(DEFAULT_CLASS.to_owned())]);
@@ -301,6 +305,7 @@ impl<'a> Agent<'a> {
         self.routing_mode().is_some() && !self.is_on("vip_arp")
     }
 
+    /// Reports a routing mode such as BGP, which is not converted.
     fn routes(&self) -> Option<Finding> {
         let mode = self.routing_mode()?;
         let (reason, effect) = if self.lacks_arp() {

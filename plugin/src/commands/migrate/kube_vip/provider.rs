@@ -142,10 +142,10 @@ pub(super) fn read(source: &Source, agents: &Agents, findings: &mut Vec<Finding>
 /// The data that the provider reads, from a ConfigMap or its chart's values.
 fn select<'a>(source: &'a Source, findings: &mut Vec<Finding>) -> Result<Option<Data<'a>>> {
     let name = config_map_name(source, findings);
-    let mut candidates = Vec::new();
+    let mut definitions = Vec::new();
     for object in source.objects.iter().filter(|object| is_config_map(object)) {
         match name.as_deref().filter(|name| *name != object.name()) {
-            None => candidates.push((object, object.value.get("data"))),
+            None => definitions.push((object, object.value.get("data"))),
             Some(name) => {
                 let message =
                     format!("It is ignored, because the cloud provider reads the ConfigMap {name}.");
@@ -159,15 +159,15 @@ fn select<'a>(source: &'a Source, findings: &mut Vec<Finding>) -> Result<Option<
         .values
         .iter()
         .map(|values| (&values.origin, values.tree.pointer("/cm/data")));
-    candidates.extend(values.filter(|(_, data)| !environment(*data).is_empty()));
-    if let [(first, _), (second, _), ..] = candidates.as_slice() {
+    definitions.extend(values.filter(|(_, data)| !environment(*data).is_empty()));
+    if let [(first, _), (second, _), ..] = definitions.as_slice() {
         bail!(
             "{}: kube-vip's ranges are already defined in {}. Remove one",
             second.describe(),
             first.describe()
         );
     }
-    Ok(candidates.pop().map(|(object, data)| {
+    Ok(definitions.pop().map(|(object, data)| {
         findings.extend(data.and_then(|data| fields::placeholder(object, data)));
         let entries = environment(data);
         Data { object, entries }

@@ -63,7 +63,10 @@ impl Advertisements {
         }
         let default = Layer2::on_all_nodes(or_all(Vec::new()));
         for (position, (pool, announced)) in config.pools.iter_mut().zip(announced).enumerate() {
-            match (announced, routed.get(&position)) {
+            // `routed` has the pools that a BGP advertisement selects, each with whether any peer gets its routes.
+            let reaches_bgp_peer = routed.get(&position);
+            match (announced, reaches_bgp_peer) {
+                // In MetalLB's older formats, a pool has `protocol: layer2` instead of an L2Advertisement.
                 (Announced::ByProtocol(Protocol::Layer2), _) => pool.announce(&default)?,
                 _ if !pool.layer2.is_empty() => {}
                 (Announced::ByAdvertisements(_), None) => {

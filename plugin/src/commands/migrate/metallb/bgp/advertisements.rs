@@ -1,4 +1,8 @@
 //! Converts BGP advertisements, and gives the pools the labels that their selectors need.
+//!
+//! In MetalLB's *older formats* (the ConfigMap and the AddressPool resource), a pool has no labels and contains its
+//! own advertisements. A BGPAdvertisement resource selects only IPAddressPools. Pools are identified by their
+//! position in `config.pools`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +19,8 @@ use crate::finding::{Finding, Reason};
 /// Communities by name.
 type Aliases = BTreeMap<String, String>;
 
-/// Adds the converted advertisements to `config`, and returns the pools that they select.
+/// Adds the converted advertisements to `config`. Returns the pools that they select, each with whether any peer
+/// gets its routes.
 pub(super) fn convert(entries: &Entries<'_>, index: &PoolIndex<'_>, config: &mut Config) -> Routed {
     let aliases = aliases(&entries.communities, &mut config.findings);
     let has_older_pools = (0..config.pools.len()).any(|position| index.labels(position).is_none());
@@ -23,11 +28,12 @@ pub(super) fn convert(entries: &Entries<'_>, index: &PoolIndex<'_>, config: &mut
     let mut label_keys = BTreeSet::<String>::new();
     for (entry, own_pool) in &entries.advertisements {
         let Some(spec) = entry.parse::<AdvertisementSpec>(&mut config.findings) else {
-            // An unreadable advertisement may select any pool.
+            // An unreadable advertisement may select any pool. Count all as routed, so that none is reported as
+            // unannounced.
             routed.extend((0..config.pools.len()).map(|position| (position, true)));
             continue;
         };
-        let mut found = entry.refuse_other_fields(&spec.rest);
+        let mut entry_findings = entry.refuse_other_fields(&spec.rest);
         let mut selection = Selection {
             origin: entry.origin(""),
             names: spec.ip_address_pools.clone(),
@@ -35,13 +41,14 @@ pub(super) fn convert(entries: &Entries<'_>, index: &PoolIndex<'_>, config: &mut
         };
         let covered = match own_pool {
             Some(position) => BTreeSet::from([*position]),
-            None => index.select(&selection, &mut found),
+            None => index.select(&selection, &mut entry_findings),
         };
-        let has_peer = has_peer(entry, &spec.peers, &entries.peers, &mut found);
+        let has_peer = has_peer(entry, &spec.peers, &entries.peers, &mut entry_findings);
         for position in &covered {
             *routed.entry(*position).or_default() |= has_peer;
         }
-        // FerroLB's selectors, and an empty selection, would include the pools of the older formats.
+        // After the conversion all pools are of one kind, so a selector or an empty selection could also match the
+        // older pools, which it does not in MetalLB. Name the selected pools instead.
         if has_older_pools {
             let pools = covered.iter().filter_map(|position| config.pools.get(*position));
             selection.names = pools.map(|pool| pool.name.clone()).collect();
@@ -57,10 +64,10 @@ pub(super) fn convert(entries: &Entries<'_>, index: &PoolIndex<'_>, config: &mut
                     .map(|requirement| requirement.key.clone()),
             );
         }
-        let communities = communities(entry, &spec.communities, &aliases, &mut found);
+        let communities = communities(entry, &spec.communities, &aliases, &mut entry_findings);
         let converted = entry.finish(
             fields(&spec, &selection, &communities),
-            found,
+            entry_findings,
             &mut config.findings,
         );
         // An empty list of names would select every pool.
@@ -100,7 +107,12 @@ fn fields(spec: &AdvertisementSpec, selection: &Selection, communities: &[&str])
 }
 
 /// Whether any peer gets the routes. Also reports the names that no peer has.
-fn has_peer(entry: &Entry<'_>, names: &[String], peers: &[Entry<'_>], found: &mut Vec<Finding>) -> bool {
+fn has_peer(
+    entry: &Entry<'_>,
+    names: &[String],
+    peers: &[Entry<'_>],
+    entry_findings: &mut Vec<Finding>,
+) -> bool {
     let (known, missing): (Vec<&String>, Vec<&String>) = names
         .iter()
         .partition(|name| peers.iter().any(|peer| peer.name == **name));
@@ -110,7 +122,7 @@ fn has_peer(entry: &Entry<'_>, names: &[String], peers: &[Entry<'_>], found: &mu
     let is_unused = names.is_empty() && peers.is_empty();
     for message in missing.chain(is_unused.then(|| "No peer exists.".to_owned())) {
         let finding = Finding::new(Reason::UnusedAdvertisement, entry.origin(""), message);
-        found.push(finding.with_fix("Correct it, or add the peer to the input."));
+        entry_findings.push(finding.with_fix("Correct it, or add the peer to the input."));
     }
     if names.is_empty() {
         !peers.is_empty()
@@ -147,7 +159,7 @@ fn communities<'a>(
     entry: &Entry<'_>,
     listed: &'a [String],
     aliases: &'a Aliases,
-    found: &mut Vec<Finding>,
+    entry_findings: &mut Vec<Finding>,
 ) -> Vec<&'a str> {
     let mut values = Vec::new();
     for community in listed {
@@ -157,7 +169,7 @@ fn communities<'a>(
             let message = format!(
                 "The community {community:?} is neither a value such as 65000:100 nor an alias of one."
             );
-            found.push(entry.error(
+            entry_findings.push(entry.error(
                 community,
                 message,
                 "Correct it, or add its definition to the input.",

@@ -32,11 +32,12 @@ const READS_CONFIG_MAP: Version = [0, 12, 1];
 
 /// What the conversion of a peer depends on, besides the peer.
 struct Context<'a> {
+    /// MetalLB's version, if the input shows it.
     version: Option<Version>,
     /// The profiles that peers use. `None` for one with an error.
     profiles: BTreeMap<&'a str, Option<ProfileSpec>>,
     /// Whether BGP advertises an IP family of which no peer has an address.
-    lacks_session: bool,
+    has_family_without_peer: bool,
 }
 
 /// Adds the converted peers and their passwords to `config`. `advertised` has the families of the pools that BGP
@@ -55,7 +56,7 @@ pub(super) fn convert(
     let peers: Vec<(&Entry<'_>, PeerSpec)> = parsed.collect();
     let is_used = |profile: &&Entry<'_>| peers.iter().any(|(_, spec)| spec.bfd_profile == profile.name);
     let profiles = entries.profiles.iter().filter(is_used);
-    let dialed: BTreeSet<_> = peers
+    let peer_families: BTreeSet<_> = peers
         .iter()
         .filter_map(|(_, spec)| address(spec))
         .map(Family::of)
@@ -65,28 +66,28 @@ pub(super) fn convert(
         profiles: profiles
             .map(|entry| (entry.name.as_str(), profile(entry, findings)))
             .collect(),
-        lacks_session: !advertised.is_subset(&dialed),
+        has_family_without_peer: !advertised.is_subset(&peer_families),
     };
-    let plain = peers.iter().filter(|(_, spec)| !spec.enable_graceful_restart);
-    let plain: Vec<_> = plain.map(|(entry, _)| &entry.name).collect();
-    if !plain.is_empty() {
+    let without_graceful_restart = peers.iter().filter(|(_, spec)| !spec.enable_graceful_restart);
+    let without_graceful_restart: Vec<_> = without_graceful_restart.map(|(entry, _)| &entry.name).collect();
+    if !without_graceful_restart.is_empty() {
         let message = format!(
             "These peers get graceful restart, so they keep a killed speaker's routes for up to 30 s: {}.",
-            short_list(&plain, 5)
+            short_list(&without_graceful_restart, 5)
         );
         let fix = "To keep it off, set gracefulRestart: false in their BGPPeers.";
         findings.push(Finding::new(Reason::RoutesDiffer, "BGP", message).with_fix(fix));
     }
     for (entry, spec) in &peers {
-        let mut found = entry.refuse_other_fields(&spec.rest);
-        // An unsupported field can stand for a required one.
-        if found.is_empty() {
-            found.extend(missing_fields(entry, spec));
+        let mut entry_findings = entry.refuse_other_fields(&spec.rest);
+        // An unsupported field can replace a required one, as `dynamicASN` does `peerASN`. Do not report both.
+        if entry_findings.is_empty() {
+            entry_findings.extend(missing_fields(entry, spec));
         }
-        let password = password(entry, spec, &mut found);
-        let mut fields = context.fields(entry, spec, password.is_some(), &mut found);
-        let has_valid_profile = context.add_bfd(entry, spec, &mut fields, &mut found);
-        let converted = entry.finish(fields, found, findings);
+        let password = password(entry, spec, &mut entry_findings);
+        let mut fields = context.fields(entry, spec, password.is_some(), &mut entry_findings);
+        let has_valid_profile = context.add_bfd(entry, spec, &mut fields, &mut entry_findings);
+        let converted = entry.finish(fields, entry_findings, findings);
         if has_valid_profile && let Some(peer) = converted {
             config.bgp.peers.push(peer);
             config.bgp.passwords.extend(password);
@@ -109,12 +110,12 @@ impl Context<'_> {
         entry: &Entry<'_>,
         spec: &PeerSpec,
         has_password: bool,
-        found: &mut Vec<Finding>,
+        entry_findings: &mut Vec<Finding>,
     ) -> Value {
         let given = |value: &str| json!((!value.is_empty()).then_some(value));
-        let (hold, keepalive) = self.timers(entry, spec, found);
+        let (hold, keepalive) = self.timers(entry, spec, entry_findings);
         let port = (![0, PORT].contains(&spec.peer_port)).then_some(spec.peer_port);
-        let family = self.only_family(entry, spec, found);
+        let family = self.only_family(entry, spec, entry_findings);
         let is_multihop = spec.ebgp_multi_hop && spec.peer_asn != local_asn(spec);
         object([
             ("address", given(&spec.peer_address)),
@@ -133,10 +134,15 @@ impl Context<'_> {
     }
 
     /// The hold time and the keepalive time in seconds.
-    fn timers(&self, entry: &Entry<'_>, spec: &PeerSpec, found: &mut Vec<Finding>) -> (u16, Option<u16>) {
-        let given = seconds(entry, "hold", &spec.hold_time, found);
+    fn timers(
+        &self,
+        entry: &Entry<'_>,
+        spec: &PeerSpec,
+        entry_findings: &mut Vec<Finding>,
+    ) -> (u16, Option<u16>) {
+        let given = seconds(entry, "hold", &spec.hold_time, entry_findings);
         let keepalive =
-            seconds(entry, "keepalive", &spec.keepalive_time, found).filter(|seconds| *seconds > 0);
+            seconds(entry, "keepalive", &spec.keepalive_time, entry_findings).filter(|seconds| *seconds > 0);
         let is_derived = self
             .version_of(entry)
             .is_none_or(|version| version >= DERIVES_HOLD_TIME);
@@ -146,7 +152,7 @@ impl Context<'_> {
             _ => DEFAULT_HOLD_SECONDS,
         };
         let mut changed = |field: &str, message: String| {
-            found.push(Finding::new(Reason::TimerChanged, entry.origin(field), message));
+            entry_findings.push(Finding::new(Reason::TimerChanged, entry.origin(field), message));
         };
         if given == Some(0) {
             changed(
@@ -172,16 +178,21 @@ impl Context<'_> {
     }
 
     /// The only IP family that the session carries, or `None` if it carries both.
-    fn only_family(&self, entry: &Entry<'_>, spec: &PeerSpec, found: &mut Vec<Finding>) -> Option<Family> {
+    fn only_family(
+        &self,
+        entry: &Entry<'_>,
+        spec: &PeerSpec,
+        entry_findings: &mut Vec<Finding>,
+    ) -> Option<Family> {
         let own = Family::of(address(spec)?);
         let has_both = match self.version_of(entry) {
             _ if spec.dual_stack_address_family => true,
             _ if spec.disable_mp => false,
             Some(version) => version < SEPARATES_FAMILIES,
-            None if self.lacks_session => {
+            None if self.has_family_without_peer => {
                 let message = "It gets the routes of both IP families, as from MetalLB before 0.15, because one family has no peer of its own.";
                 let finding = Finding::new(Reason::FamiliesAssumed, entry.origin(""), message);
-                found.push(finding.with_fix(format!(
+                entry_findings.push(finding.with_fix(format!(
                     "For a later MetalLB, set families: [{}], or run without -f.",
                     own.as_str()
                 )));
@@ -198,7 +209,7 @@ impl Context<'_> {
         entry: &Entry<'_>,
         spec: &PeerSpec,
         fields: &mut Value,
-        found: &mut Vec<Finding>,
+        entry_findings: &mut Vec<Finding>,
     ) -> bool {
         let name = spec.bfd_profile.as_str();
         if name.is_empty() {
@@ -207,7 +218,7 @@ impl Context<'_> {
         let profile = self.profiles.get(name);
         if profile.is_none() {
             let message = format!("Its BFD profile {name:?} does not exist.");
-            found.push(entry.error(
+            entry_findings.push(entry.error(
                 "bfdProfile",
                 message,
                 "Correct the name, or add the profile to the input.",
@@ -255,7 +266,7 @@ fn missing_fields(entry: &Entry<'_>, spec: &PeerSpec) -> Vec<Finding> {
 }
 
 /// Parses a timer into whole seconds. `None` if it is unset or invalid.
-fn seconds(entry: &Entry<'_>, timer: &str, duration: &str, found: &mut Vec<Finding>) -> Option<u16> {
+fn seconds(entry: &Entry<'_>, timer: &str, duration: &str, entry_findings: &mut Vec<Finding>) -> Option<u16> {
     if duration.is_empty() {
         return None;
     }
@@ -269,7 +280,7 @@ fn seconds(entry: &Entry<'_>, timer: &str, duration: &str, found: &mut Vec<Findi
     let seconds = parsed.and_then(|parsed| u16::try_from(Duration::from(parsed).as_secs()).ok());
     if seconds.is_none() {
         let message = format!("The {timer} time {duration:?} is not valid.");
-        found.push(entry.error(
+        entry_findings.push(entry.error(
             duration,
             message,
             "Use a duration such as 90s, of at most 65535s.",
@@ -280,7 +291,7 @@ fn seconds(entry: &Entry<'_>, timer: &str, duration: &str, found: &mut Vec<Findi
 
 fn profile(entry: &Entry<'_>, findings: &mut Vec<Finding>) -> Option<ProfileSpec> {
     let spec: ProfileSpec = entry.parse(findings)?;
-    let mut found = entry.refuse_other_fields(&spec.rest);
+    let mut entry_findings = entry.refuse_other_fields(&spec.rest);
     if spec.echo_mode {
         let field = if entry.is_resource() {
             "echoMode"
@@ -288,19 +299,19 @@ fn profile(entry: &Entry<'_>, findings: &mut Vec<Finding>) -> Option<ProfileSpec
             "echo-mode"
         };
         let message = format!("The field {field} cannot be carried over: FerroLB has no BFD echo.");
-        found.push(entry.error(
+        entry_findings.push(entry.error(
             field,
             message,
             "Remove it, and shorten the intervals if you need to.",
         ));
     }
-    let is_valid = !has_errors(&found);
-    findings.extend(found);
+    let is_valid = !has_errors(&entry_findings);
+    findings.extend(entry_findings);
     is_valid.then_some(spec)
 }
 
 /// Where the user can get the peer's password, if it has one.
-fn password(entry: &Entry<'_>, spec: &PeerSpec, found: &mut Vec<Finding>) -> Option<Password> {
+fn password(entry: &Entry<'_>, spec: &PeerSpec, entry_findings: &mut Vec<Finding>) -> Option<Password> {
     let is_set = |value: &Value| !value.is_null() && value.as_str() != Some("");
     let name = &entry.name;
     let secret = text(&spec.password_secret, "/name");
@@ -322,7 +333,7 @@ fn password(entry: &Entry<'_>, spec: &PeerSpec, found: &mut Vec<Finding>) -> Opt
         }
         (_, true) => {
             let message = "It needs either password or passwordSecret.name, and not both.";
-            found.push(entry.error("passwordSecret", message, "Correct it."));
+            entry_findings.push(entry.error("passwordSecret", message, "Correct it."));
             return None;
         }
     };
