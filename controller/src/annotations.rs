@@ -25,7 +25,9 @@ pub(crate) struct Reporter {
 #[derive(Debug)]
 struct Entry {
     object: ObjectReference,
+    /// The warnings that the object's latest version causes.
     current: Vec<Warning>,
+    /// The value of `current` when this replica last published Events for the object.
     reported: Vec<Warning>,
 }
 
@@ -74,6 +76,7 @@ impl Reporter {
     pub(crate) async fn run(self, mut leadership: Leadership, events: EventQueue) {
         let mut changes = self.objects.subscribe();
         loop {
+            // The value is `Some` while this replica is the leader.
             if leadership.borrow_and_update().is_some() {
                 for (regarding, Warning { reason, message }) in self.take_unreported() {
                     warn!(

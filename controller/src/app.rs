@@ -3,6 +3,11 @@
 //! Startup binds the admin port, loads credentials and spawns all tasks at once; each waits for its own
 //! prerequisites. On SIGTERM the reconciler finishes its in-flight requests, and only then is the Lease
 //! released.
+//!
+//! The central task is the reconciler, which allocates addresses. For example, when a user creates a Service, the
+//! watch of Services sends it to the reconciler as an update. If this replica holds the Lease, the reconciler creates
+//! a claim and writes the Service's status. Other tasks report problems, publish Events and keep the Secret with the
+//! speakers' gossip key in existence. The supervisor ends the process if any task exits early.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +38,7 @@ use tracing::{info, warn};
 use crate::annotations::Reporter;
 use crate::args::{Args, CommandLine};
 use crate::bgp::{BgpChange, BgpWatches};
-use crate::datapath::{DatapathReporter, Leftovers};
+use crate::datapath::{DatapathReporter, LeftoverConditions};
 use crate::events::{self, EventQueue};
 use crate::executor::Executor;
 use crate::gossip_secret::Keeper;
@@ -94,33 +99,30 @@ pub async fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
     let readiness = Readiness::new();
     let mut supervisor = Supervisor::new();
 
-    let (leadership, lease_task) = leadership(&args, &client, identity, &mut supervisor);
-    let (inputs, inbox) = mpsc::channel(INBOX);
-    let (questions, state_requests) = mpsc::channel(1);
-    let classes = Classes {
-        handled: args.load_balancer_classes.iter().cloned().collect(),
-        handle_unset: args.handle_unset_class,
-    };
+    let (leadership, lease_task) = start_election(&args, &client, identity, &mut supervisor);
+    let (updates, inbox) = mpsc::channel(INBOX);
+    let (state_sender, state_requests) = mpsc::channel(1);
+    let classes = handled_classes(&args);
     let datapath = DatapathReporter {
         client: client.clone(),
         namespace: args.client.namespace.clone(),
         leadership: leadership.clone(),
         events: events.clone(),
         is_enabled: args.datapath,
-        leftovers: Leftovers::default(),
+        leftovers: LeftoverConditions::default(),
     };
     let mut watches = Watches {
         supervisor: &mut supervisor,
         client: &client,
         readiness: &readiness,
         metrics: &watch_metrics,
-        inputs: &inputs,
+        updates: &updates,
         leadership: &leadership,
         events: &events,
     };
     watches.start(classes.clone(), datapath.leftovers.clone());
     let pods = if command_line.watch_control_plane {
-        Some(watch_pods(watches.supervisor, &client, &watch_metrics))
+        Some(watch_control_plane(watches.supervisor, &client, &watch_metrics))
     } else {
         None
     };
@@ -151,14 +153,14 @@ pub async fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
         metrics,
     };
     let announce_timeout = Duration::from_secs(args.announce_timeout);
-    let reporter = UnannouncedReporter::new(client.clone(), announce_timeout);
-    let follower = PrefixFollower::new(client.clone(), watch_metrics.clone());
+    let unannounced = UnannouncedReporter::new(client.clone(), announce_timeout);
+    let prefixes = PrefixFollower::new(client.clone(), watch_metrics.clone());
     let reconciler_task = spawn_stoppable(&mut supervisor, "reconciler", |stop| {
-        forever(reconciler.run_with(Some(reporter), Some(follower), pods, Some(bgp), stop))
+        infallible(reconciler.run_with(Some(unannounced), Some(prefixes), pods, Some(bgp), stop))
     });
 
-    supervisor.spawn("datapath conditions", forever(datapath.run()));
-    supervisor.spawn("events", forever(publisher.run(client.clone())));
+    supervisor.spawn("datapath conditions", infallible(datapath.run()));
+    supervisor.spawn("events", infallible(publisher.run(client.clone())));
     let speakers = Speakers {
         client: client.clone(),
         namespace: args.client.namespace.clone(),
@@ -169,12 +171,12 @@ pub async fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
     };
     supervisor.spawn(
         "watch of the speakers' DaemonSet",
-        forever(speakers.run_with(inputs, args.expect_daemonset)),
+        infallible(speakers.run_with(updates, args.expect_daemonset)),
     );
     let pages = Pages {
         readiness: Some(readiness),
         registry: Arc::new(registry),
-        state: Some(state_source(questions)),
+        state: Some(debug_state_handler(state_sender)),
     };
     supervisor.spawn("admin server", admin::serve(listener, pages));
 
@@ -182,6 +184,13 @@ pub async fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
     stop_tasks(reconciler_task, lease_task, keeper_task).await;
     info!(event = "stopped", "Stopped");
     Ok(())
+}
+
+fn handled_classes(args: &Args) -> Classes {
+    Classes {
+        handled: args.load_balancer_classes.iter().cloned().collect(),
+        handle_unset: args.handle_unset_class,
+    }
 }
 
 fn warn_of_repeated_classes(args: &Args) {
@@ -221,7 +230,8 @@ struct Watches<'a> {
     client: &'a Client,
     readiness: &'a Readiness,
     metrics: &'a WatchMetrics,
-    inputs: &'a mpsc::Sender<Update>,
+    /// The channel to the reconciler.
+    updates: &'a mpsc::Sender<Update>,
     leadership: &'a Leadership,
     events: &'a EventQueue,
 }
@@ -229,65 +239,70 @@ struct Watches<'a> {
 impl Watches<'_> {
     /// Starts the watches that allocation and readiness wait for.
     ///
-    /// Each watch reduces its objects with `project`, and sends the changes to the reconciler as an [`Update`].
-    fn start(&mut self, classes: Classes, leftovers: Leftovers) {
+    /// Each watch reduces its objects to the needed fields with `project`, turns each change into an [`Update`] with
+    /// `wrap`, and sends it to the reconciler. On the way, `reporter` collects warnings about ignored annotations,
+    /// and `pruning` makes it forget deleted objects.
+    fn start(&mut self, classes: Classes, leftovers: LeftoverConditions) {
         let watch = self.watch("list of Services").fields("spec.type=LoadBalancer");
-        let reporter = self.reporter();
+        let reporter = self.start_annotation_reporter();
         let wrap = reporter.clone().pruning(Update::Service);
         let project = move |object: Service| {
-            leftovers.check(&object);
+            // With the datapath disabled, an old Datapath condition wakes the task that removes it.
+            leftovers.note_service(&object);
             let cached = CachedService::new(&object, &classes);
             reporter.set(&object, check_service(&object, &cached.known.service));
             cached
         };
-        let task = follow(watch, project, wrap, self.inputs.clone());
-        self.supervisor.spawn("watch of Services", forever(task));
+        let task = follow(watch, project, wrap, self.updates.clone());
+        self.supervisor.spawn("watch of Services", infallible(task));
 
         let watch = self.watch("list of Namespaces");
         let project = |object: Namespace| object.metadata.labels.unwrap_or_default();
-        let task = follow(watch, project, Update::Namespace, self.inputs.clone());
-        self.supervisor.spawn("watch of Namespaces", forever(task));
+        let task = follow(watch, project, Update::Namespace, self.updates.clone());
+        self.supervisor.spawn("watch of Namespaces", infallible(task));
 
         let watch = self.watch("list of Nodes");
-        let reporter = self.reporter();
+        let reporter = self.start_annotation_reporter();
         let wrap = reporter.clone().pruning(Update::Node);
         let project = move |object: Node| {
             reporter.set(&object, check_keys(&object));
             CachedNode::new(&object)
         };
-        let task = follow(watch, project, wrap, self.inputs.clone());
-        self.supervisor.spawn("watch of Nodes", forever(task));
+        let task = follow(watch, project, wrap, self.updates.clone());
+        self.supervisor.spawn("watch of Nodes", infallible(task));
 
+        // A pool or claim that fails to parse must not look absent, which could free its addresses. So
+        // `follow_partly` passes it to `project_unreadable`, which keeps the readable fields.
         let watch = self.watch("list of AddressPools").when_unknown(NOT_INSTALLED);
-        let reporter = self.reporter();
+        let reporter = self.start_annotation_reporter();
         let wrap = reporter.clone().pruning(Update::Pool);
         let project = move |object: AddressPool| {
             reporter.set(&object, check_keys(&object));
             CachedPool::new(&object)
         };
         let project_unreadable = |object: &Unreadable| Some(CachedPool::unreadable(object));
-        let task = follow_partly(watch, project, project_unreadable, wrap, self.inputs.clone());
-        self.supervisor.spawn("watch of AddressPools", forever(task));
+        let task = follow_partly(watch, project, project_unreadable, wrap, self.updates.clone());
+        self.supervisor.spawn("watch of AddressPools", infallible(task));
 
         let watch = self.watch("list of AddressClaims").when_unknown(NOT_INSTALLED);
-        let reporter = self.reporter();
+        let reporter = self.start_annotation_reporter();
         let wrap = reporter.clone().pruning(Update::Claim);
         let project = move |NamedClaim(object)| {
             reporter.set(&object, check_keys(&object));
             CachedClaim::new(&object)
         };
         let project_unreadable = |object: &Unreadable| Some(CachedClaim::unreadable(object));
-        let task = follow_partly(watch, project, project_unreadable, wrap, self.inputs.clone());
-        self.supervisor.spawn("watch of AddressClaims", forever(task));
+        let task = follow_partly(watch, project, project_unreadable, wrap, self.updates.clone());
+        self.supervisor.spawn("watch of AddressClaims", infallible(task));
     }
 
     /// Starts the watches that report failed address checks and unfinished rollouts.
     fn start_monitoring(&mut self, namespace: &str, registry: &mut Registry) {
-        let task = checks::watch(self.client.clone(), namespace.to_owned(), self.inputs.clone());
+        let task = checks::watch(self.client.clone(), namespace.to_owned(), self.updates.clone());
         self.supervisor
-            .spawn("watch of the address checks", forever(task));
+            .spawn("watch of the address checks", infallible(task));
         let task = Rollouts::register(registry).run(self.client.clone(), namespace.to_owned());
-        self.supervisor.spawn("watch of the rollouts", forever(task));
+        self.supervisor.spawn("watch of the rollouts", infallible(task));
     }
 
     /// Starts the task that marks a dead node's pods not ready, if it is enabled for any namespace.
@@ -301,32 +316,33 @@ impl Watches<'_> {
             self.metrics.clone(),
             self.events.clone(),
         );
-        self.supervisor.spawn("endpoint withdrawal", forever(task));
+        self.supervisor.spawn("endpoint withdrawal", infallible(task));
     }
 
+    /// A cluster-wide watch. Until its first list is complete, `/readyz` fails and names `prerequisite`.
     fn watch<K: Resource<DynamicType = ()>>(&self, prerequisite: &'static str) -> Watch<K> {
         let guard = self.readiness.guard(prerequisite);
         Watch::new(Api::all(self.client.clone()), guard, self.metrics)
     }
 
     /// Starts the task that reports annotation warnings for one kind.
-    fn reporter(&mut self) -> Reporter {
+    fn start_annotation_reporter(&mut self) -> Reporter {
         let reporter = Reporter::default();
         let task = reporter.clone().run(self.leadership.clone(), self.events.clone());
-        self.supervisor.spawn("annotation warnings", forever(task));
+        self.supervisor.spawn("annotation warnings", infallible(task));
         reporter
     }
 }
 
 /// Watches the metadata of the pods that announce the control plane VIP.
-fn watch_pods(
+fn watch_control_plane(
     supervisor: &mut Supervisor,
     client: &Client,
     metrics: &WatchMetrics,
 ) -> mpsc::Receiver<PodChange> {
     let (sender, changes) = mpsc::channel(8);
     let api = Api::namespaced(client.clone(), control_plane::NAMESPACE);
-    // Must not block readiness, because the permission is optional.
+    // The permission is optional, so this watch gets a throwaway `Readiness`, which `/readyz` does not read.
     let guard = Readiness::new().guard("list of Pods");
     let pods = Watch::new(api, guard, metrics).labels(control_plane::SELECTOR);
     let project = |pod: PartialObjectMeta<Pod>| {
@@ -334,7 +350,7 @@ fn watch_pods(
     };
     supervisor.spawn(
         "watch of the control plane pods",
-        forever(follow(pods, project, |change| change, sender)),
+        infallible(follow(pods, project, |change| change, sender)),
     );
     changes
 }
@@ -351,12 +367,12 @@ fn watch_bgp(
         namespace: args.client.namespace.clone(),
         metrics: metrics.clone(),
     };
-    supervisor.spawn("BGP watches", forever(watches.run(sender)));
+    supervisor.spawn("BGP watches", infallible(watches.run(sender)));
     changes
 }
 
 /// Starts leader election. If that is disabled, this replica always leads.
-fn leadership(
+fn start_election(
     args: &Args,
     client: &Client,
     identity: String,
@@ -367,16 +383,16 @@ fn leadership(
         let elector = elector.with_duration(Duration::from_secs(args.lease_duration));
         (
             leadership,
-            spawn_stoppable(supervisor, "lease", |stop| forever(elector.run(stop))),
+            spawn_stoppable(supervisor, "lease", |stop| infallible(elector.run(stop))),
         )
     } else {
-        let idle = |stop: Shutdown| forever(async move { stop.requested().await });
+        let idle = |stop: Shutdown| infallible(async move { stop.requested().await });
         (lease::always(), spawn_stoppable(supervisor, "lease", idle))
     }
 }
 
 async fn keep_gossip_secret(keeper: Keeper, stop: Shutdown) -> anyhow::Result<()> {
-    // A Secret that the user supplies is neither read nor written.
+    // An empty `--gossip-secret` means that the user supplies the Secret, which is then neither read nor written.
     if keeper.name.is_empty() {
         stop.requested().await;
     } else {
@@ -385,8 +401,8 @@ async fn keep_gossip_secret(keeper: Keeper, stop: Shutdown) -> anyhow::Result<()
     Ok(())
 }
 
-/// Adapts a task that exits only when it is stopped or its channels close.
-async fn forever(task: impl Future<Output = ()>) -> anyhow::Result<()> {
+/// Gives a task that cannot fail the result type that the supervisor expects.
+async fn infallible(task: impl Future<Output = ()>) -> anyhow::Result<()> {
     task.await;
     Ok(())
 }
@@ -412,12 +428,12 @@ where
 }
 
 /// Serves `/debug/state` by asking the reconciler.
-fn state_source(questions: mpsc::Sender<StateRequest>) -> StateSource {
+fn debug_state_handler(state_sender: mpsc::Sender<StateRequest>) -> StateSource {
     Arc::new(move || {
-        let questions = questions.clone();
+        let state_sender = state_sender.clone();
         Box::pin(async move {
             let (sender, receiver) = oneshot::channel();
-            if questions.send(sender).await.is_err() {
+            if state_sender.send(sender).await.is_err() {
                 return json!({"error": "the reconciler has stopped"});
             }
             receiver.await.unwrap_or(Value::Null)

@@ -1,4 +1,7 @@
 //! Watches the BGPPeers and, only while one exists, the objects that tell whether an address is advertised.
+//!
+//! Those objects are the BGPAdvertisements, the NodeStates, in which each node's speaker reports its BGP sessions,
+//! and the speaker pods, which show whether such a report is still current.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -68,7 +71,8 @@ impl Report {
         };
         match pods.get(pod) {
             Some(PodState::Ready) => true,
-            // A speaker that stays unready for one session still serves the others.
+            // A new speaker may be unready only because one session is down, and then still serves its other
+            // sessions. The Node must be Ready, because the pods of a dead node also look running and unready.
             Some(PodState::Unready) => self.lacks_session && is_node_ready,
             Some(PodState::Stopped) | None => false,
         }

@@ -2,6 +2,8 @@
 //!
 //! A NodeState outlives its speaker, so the reconciler needs the speaker pods to tell whether a report is current.
 //! Their watch starts only at the first failure, which spares a healthy cluster the cost.
+//!
+//! In the address check, speakers connect to each other's VIPs like clients, to see whether they answer.
 
 pub(crate) mod failures;
 

@@ -27,7 +27,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
-use self::conditions::{Conditions, Event};
+use self::conditions::{Conditions, Update};
 use crate::events::EventQueue;
 use crate::executor::params;
 use crate::project::condition;
@@ -41,17 +41,18 @@ pub(crate) struct DatapathReporter {
     pub(crate) namespace: String,
     pub(crate) leadership: Leadership,
     pub(crate) events: EventQueue,
+    /// Whether the cluster uses the datapath. If not, the task only removes conditions.
     pub(crate) is_enabled: bool,
-    pub(crate) leftovers: Leftovers,
+    pub(crate) leftovers: LeftoverConditions,
 }
 
 /// Signals that a Service has a Datapath condition. With the datapath disabled, such a condition is left over from
 /// earlier, and the task starts only to remove it.
 #[derive(Clone, Default)]
-pub(crate) struct Leftovers(Arc<Notify>);
+pub(crate) struct LeftoverConditions(Arc<Notify>);
 
-impl Leftovers {
-    pub(crate) fn check(&self, service: &Service) {
+impl LeftoverConditions {
+    pub(crate) fn note_service(&self, service: &Service) {
         if condition(service, CONDITION).is_some() {
             self.0.notify_one();
         }
@@ -63,12 +64,12 @@ impl DatapathReporter {
         if !self.is_enabled {
             self.leftovers.0.notified().await;
         }
-        let mut events = self.watch();
+        let mut updates = self.watch();
         let mut conditions = Conditions::new(self.is_enabled);
         let mut due = Instant::now() + INTERVAL;
         loop {
             tokio::select! {
-                Some(event) = events.recv() => conditions.absorb(event, clock::boottime()),
+                Some(update) = updates.recv() => conditions.absorb(update, clock::boottime()),
                 () = sleep_until(due) => {
                     self.publish_events(&mut conditions);
                     self.write(&conditions).await;
@@ -78,27 +79,32 @@ impl DatapathReporter {
         }
     }
 
-    /// These watches affect neither readiness nor the metrics of the allocator's watches.
-    fn watch(&self) -> mpsc::Receiver<Event> {
-        let (sink, events) = mpsc::channel(64);
+    /// Starts the watches. They affect neither readiness nor the metrics of the allocator's watches.
+    fn watch(&self) -> mpsc::Receiver<Update> {
+        let (sink, updates) = mpsc::channel(64);
         let client = || self.client.clone();
         let guard = || Readiness::new().guard("list");
         let metrics = WatchMetrics::default();
         if self.is_enabled {
             let claims = Watch::new(Api::all(client()), guard(), &metrics);
-            tokio::spawn(follow(claims, conditions::entry_of, Event::Claim, sink.clone()));
+            tokio::spawn(follow(
+                claims,
+                conditions::entry_point,
+                Update::Claim,
+                sink.clone(),
+            ));
             let leases =
                 Watch::new(Api::namespaced(client(), &self.namespace), guard(), &metrics).labels(LEASE_LABEL);
             tokio::spawn(follow(
                 leases,
                 conditions::proxy_lease,
-                Event::Lease,
+                Update::Lease,
                 sink.clone(),
             ));
         }
         let services = Watch::new(Api::all(client()), guard(), &metrics).fields("spec.type=LoadBalancer");
-        tokio::spawn(follow(services, conditions::status, Event::Service, sink));
-        events
+        tokio::spawn(follow(services, conditions::status, Update::Service, sink));
+        updates
     }
 
     /// A standby discards its Events, because the leader publishes the same ones.
@@ -116,6 +122,7 @@ impl DatapathReporter {
             .patches(clock::boottime(), Time(clock::timestamp()))
             .take(WRITES_PER_INTERVAL)
         {
+            // Stop unless this replica is the leader and its Lease cannot have expired.
             if !self.leadership.borrow().as_ref().is_some_and(Term::is_certain) {
                 return;
             }

@@ -1,4 +1,7 @@
 //! Executes the allocator's API calls and classifies their outcomes. Retrying is left to the allocator.
+//!
+//! The allocator (`core::allocator`) decides without I/O. A successful call returns the object as the API server has
+//! [`Stored`] it, *projected* (reduced) to the fields that the allocator reads.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -55,7 +58,7 @@ impl Executor {
         self.call_with(call, None).await
     }
 
-    /// Like [`Self::call`]. A Service patch also sets the condition that records a renumbering.
+    /// Like [`Self::call`]. A Service patch also sets the condition that records a change of its addresses.
     pub(crate) async fn call_with(&self, call: Call, renumbering: Option<Condition>) -> Outcome {
         let is_creation = matches!(call, Call::CreateClaim(_));
         let result = match call {
@@ -101,13 +104,13 @@ impl Executor {
                     Stored::Service(self.classes.project(&object))
                 }))
             }
-            Call::FindLeftovers => self.find_stale_services().await,
+            Call::FindLeftovers => self.find_leftovers().await,
             Call::PatchPool(patch) => self.patch_pool(&patch).await,
         }
     }
 
     /// Finds the Services that are no longer of type LoadBalancer, but still have FerroLB's condition or annotation.
-    async fn find_stale_services(&self) -> Result<Stored, Error> {
+    async fn find_leftovers(&self) -> Result<Stored, Error> {
         let services: Api<Service> = Api::all(self.client.clone());
         let mut params = ListParams::default()
             .fields("spec.type!=LoadBalancer")

@@ -26,7 +26,7 @@ pub fn service(patch: &ServicePatch) -> Value {
     service_with(patch, None)
 }
 
-/// Like [`service`], and sets the condition that records a renumbering.
+/// Like [`service`], and sets the condition that records a change of the Service's addresses.
 pub(crate) fn service_with(patch: &ServicePatch, renumbering: Option<&Condition>) -> Value {
     let ServicePatch {
         key: _,
@@ -96,7 +96,9 @@ fn conditions(assigned: Option<&Condition>, renumbering: Option<&Condition>) -> 
 fn annotations(patch: &ServicePatch) -> Value {
     let pool = patch.allocated_from.as_ref().map(ToString::to_string);
     match (&patch.condition, patch.ingress.as_deref()) {
+        // FerroLB no longer handles the Service.
         (None, _) => json!({ALLOCATED_FROM_POOL: pool, ADDRESS_RECORD: null}),
+        // The patch leaves the addresses as they are, or removes them all.
         (Some(_), None | Some([])) => json!({ALLOCATED_FROM_POOL: pool}),
         (Some(_), Some(addresses)) => {
             json!({ALLOCATED_FROM_POOL: pool, ADDRESS_RECORD: address_record(&patch.key, addresses)})

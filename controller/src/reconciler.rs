@@ -4,6 +4,12 @@
 //! A standby only keeps its cache warm. Each leadership term starts a new allocator from the cache. Losing
 //! the Lease drops the allocator and its in-flight calls, which is safe because all durable state is in API
 //! objects.
+//!
+//! The allocator makes the decisions, without I/O. For example, a new Service arrives from its watch, and `absorb`
+//! passes it to the cache and the allocator. `start_calls` gets the call `CreateClaim` from the allocator and spawns
+//! it. After `handle_outcome` has reported its success, the allocator's next call writes the Service's status.
+//!
+//! The same loop polls a few components that read the cache to write statuses, annotations and Events of their own.
 
 mod bgp;
 mod cache;
@@ -42,7 +48,7 @@ use tracing::{info, warn};
 use self::bgp::BgpCache;
 use self::cache::Cache;
 use self::checks::CheckReporter;
-use self::claim_annotations::SourceRuleRecorder;
+use self::claim_annotations::ClaimAnnotator;
 use self::classes::IgnoredClasses;
 use self::control_plane::ControlPlaneVips;
 pub(crate) use self::control_plane::PodChange;
@@ -100,18 +106,23 @@ pub struct Reconciler<I = Input> {
 struct Worker {
     options: Options,
     cache: Cache,
+    /// The API server's VIPs, which no Service may get.
     control_plane: ControlPlaneVips,
+    /// The addresses that belong to a Node. A pool may consist of them.
     own_addresses: OwnAddresses,
+    /// `None` while this replica is a standby.
     leader: Option<Leader>,
     executor: Executor,
     events: EventQueue,
     metrics: Metrics,
+    /// Logs once for each load balancer class that this controller does not handle.
     ignored_classes: IgnoredClasses,
     gauges_due: Option<Duration>,
 }
 
 /// State that lasts for one leadership term.
 struct Leader {
+    /// This replica's tenure of the Lease. Writes need [`Term::is_certain`]: the Lease cannot have expired yet.
     term: Term,
     allocator: Allocator,
     /// Whether the allocator has been told that the initial lists are complete.
@@ -119,8 +130,11 @@ struct Leader {
     calls: JoinSet<(CallId, Outcome)>,
     /// The name of each running call, for `/debug/state`.
     in_flight: BTreeMap<CallId, &'static str>,
+    /// Writes to each pool's status which of its addresses belong to a Node.
     node_addresses: NodeAddressRecorder,
-    source_rules: SourceRuleRecorder,
+    /// Notes on each claim whether its Services have source ranges or session affinity.
+    claim_annotator: ClaimAnnotator,
+    /// Produces Events for VIPs that fail the speakers' connection tests, and the per-Service metrics.
     checks: CheckReporter,
 }
 
@@ -133,13 +147,13 @@ impl Reconciler {
 }
 
 impl<I> Reconciler<I> {
-    /// Like [`Reconciler::run`], with optional parts. While this replica leads, `reporter` reports unannounced
-    /// addresses and `follower` updates the pools' IPv6 prefixes. The addresses of the control plane `pods` and of
+    /// Like [`Reconciler::run`], with optional parts. While this replica leads, `unannounced` reports unannounced
+    /// addresses and `prefixes` updates the pools' IPv6 prefixes. The addresses of the control plane `pods` and of
     /// the `bgp` peers are excluded from allocation.
     pub(crate) async fn run_with(
         self,
-        mut reporter: Option<UnannouncedReporter>,
-        mut follower: Option<PrefixFollower>,
+        mut unannounced: Option<UnannouncedReporter>,
+        mut prefixes: Option<PrefixFollower>,
         mut pods: Option<mpsc::Receiver<PodChange>>,
         mut bgp: Option<mpsc::Receiver<BgpChange>>,
         stop: Shutdown,
@@ -167,14 +181,14 @@ impl<I> Reconciler<I> {
         let mut batch = Vec::with_capacity(BATCH);
         worker.set_term(leadership.borrow_and_update().clone());
         loop {
-            let wake = worker.start_calls();
-            if let Some(reporter) = &mut reporter
+            let max_sleep = worker.start_calls();
+            if let Some(unannounced) = &mut unannounced
                 && let Some(leader) = &worker.leader
             {
-                reporter.poll(&worker.cache, &leader.term, &worker.metrics, now());
+                unannounced.poll(&worker.cache, &leader.term, &worker.metrics, now());
             }
-            if let Some(follower) = &mut follower {
-                follower.poll(&worker.cache, worker.leader.as_ref(), now().time);
+            if let Some(prefixes) = &mut prefixes {
+                prefixes.poll(&worker.cache, worker.leader.as_ref(), now().time);
             }
             tokio::select! {
                 // Shutdown and leadership come first because they gate all writes. Outcomes precede new input
@@ -183,14 +197,15 @@ impl<I> Reconciler<I> {
                 () = stop.requested() => break,
                 () = latest::changed(&mut leadership) => {
                     worker.set_term(leadership.borrow_and_update().clone());
-                    if let Some(reporter) = &mut reporter {
-                        reporter.reset(&worker.metrics);
+                    if let Some(unannounced) = &mut unannounced {
+                        unannounced.reset(&worker.metrics);
                     }
                 }
                 Some((id, outcome)) = worker.next_outcome() => worker.handle_outcome(id, outcome),
-                Some(change) = async { pods.as_mut()?.recv().await } => worker.absorb_pods(change),
+                Some(change) = async { pods.as_mut()?.recv().await } => worker.absorb_control_plane_pods(change),
                 Some(change) = async { bgp.as_mut()?.recv().await } => worker.absorb_bgp(change),
                 count = inbox.recv_many(&mut batch, BATCH) => {
+                    // The channel is closed: all watches have exited.
                     if count == 0 {
                         return;
                     }
@@ -198,14 +213,14 @@ impl<I> Reconciler<I> {
                         worker.absorb(input.into());
                     }
                 }
-                event = UnannouncedReporter::finished(reporter.as_mut()) => worker.report(event),
-                event = PrefixFollower::advance(follower.as_mut()) => worker.report(event),
+                event = UnannouncedReporter::finished(unannounced.as_mut()) => worker.report(event),
+                event = PrefixFollower::advance(prefixes.as_mut()) => worker.report(event),
                 Some(request) = state_requests.recv() => {
                     // The admin client may have disconnected.
                     let _ = request.send(worker.state());
                 }
                 // The wait for an optional list may have timed out.
-                () = tokio::time::sleep(wake) => worker.sync(),
+                () = tokio::time::sleep(max_sleep) => worker.start_allocating_if_listed(),
             }
         }
         worker.drain().await;
@@ -230,7 +245,7 @@ impl Worker {
             }
             leader
         });
-        self.sync();
+        self.start_allocating_if_listed();
     }
 
     /// Applies a change to the cache and, in the leader, to the allocator.
@@ -269,7 +284,7 @@ impl Worker {
                 leader.remove_missing_claims(&self.cache, now);
             }
         }
-        self.sync();
+        self.start_allocating_if_listed();
     }
 
     fn report(&self, event: Option<KubernetesEvent>) {
@@ -278,13 +293,13 @@ impl Worker {
         }
     }
 
-    fn absorb_pods(&mut self, change: PodChange) {
+    fn absorb_control_plane_pods(&mut self, change: PodChange) {
         for address in self.control_plane.absorb(change) {
             if let Some(leader) = &mut self.leader {
                 leader.allocator.exclude_control_plane_vip(address);
             }
         }
-        self.sync();
+        self.start_allocating_if_listed();
     }
 
     fn absorb_bgp(&mut self, change: BgpChange) {
@@ -296,16 +311,17 @@ impl Worker {
                 self.cache.bgp.configure(&mut leader.allocator);
             }
         }
-        self.sync();
+        self.start_allocating_if_listed();
     }
 
     /// Starts allocation once every initial list is complete.
-    fn sync(&mut self) {
+    fn start_allocating_if_listed(&mut self) {
         if !self.cache.is_listed() {
             return;
         }
-        // These two lists are optional, and polling starts their timeouts. A standby polls too, so that it need not
-        // wait when it becomes the leader.
+        // Allocation also waits for the BGPPeers and the control plane pods, whose addresses it must avoid. Those
+        // lists may be forbidden, so each wait has a timeout, which the first poll starts. A standby polls too, so
+        // that it need not wait when it becomes the leader.
         let time = now().time;
         let are_peers_listed = self.cache.bgp.poll_listed(time);
         let are_pods_listed = self.control_plane.poll_listed(time);
@@ -342,7 +358,7 @@ impl Worker {
                 .node_addresses
                 .poll(&self.cache, &self.own_addresses, &self.executor, now.time);
             leader
-                .source_rules
+                .claim_annotator
                 .poll(&self.cache, &leader.term, &self.executor, now.time);
             if let Some((events, series)) = leader.checks.poll(&self.cache, now.time) {
                 self.metrics.per_service(series);
@@ -351,27 +367,28 @@ impl Worker {
                 }
             }
         }
-        let mut wake = until_refresh;
+        let mut max_sleep = until_refresh;
         while leader.calls.len() < MAX_IN_FLIGHT {
             if !leader.term.is_certain() {
-                wake = wake.min(LEASE_RECHECK);
+                max_sleep = max_sleep.min(LEASE_RECHECK);
                 break;
             }
             let Some((id, call)) = leader.allocator.poll_call(now) else {
                 break;
             };
+            // A call that changes a Service's addresses also writes a condition that says why.
             let renumbering = leader.allocator.renumbering(&call, now);
             leader.start(id, call, renumbering, &self.executor, &self.metrics);
         }
         if let Some(at) = leader.allocator.poll_timeout()
             && leader.calls.len() < MAX_IN_FLIGHT
         {
-            wake = wake.min(at - now.time);
+            max_sleep = max_sleep.min(at - now.time);
         }
         while let Some(event) = leader.allocator.poll_kubernetes_event() {
             report(&self.cache, &self.events, event);
         }
-        wake
+        max_sleep
     }
 
     async fn next_outcome(&mut self) -> Option<(CallId, Outcome)> {
@@ -444,7 +461,7 @@ impl Leader {
             calls: JoinSet::new(),
             in_flight: BTreeMap::new(),
             node_addresses: NodeAddressRecorder::default(),
-            source_rules: SourceRuleRecorder::default(),
+            claim_annotator: ClaimAnnotator::default(),
             checks: CheckReporter::default(),
         }
     }

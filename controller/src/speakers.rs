@@ -2,6 +2,9 @@
 //!
 //! The usual cause is a Pod Security level that forbids host networking. Kubernetes reports that only in an
 //! Event on the DaemonSet, which is easy to miss when debugging a Service.
+//!
+//! Separately, this task tells the reconciler whether any speaker pod is ready. If none is, the owners that the
+//! claims name may be stale.
 
 use std::time::Duration;
 
@@ -34,7 +37,7 @@ const GRACE: Duration = Duration::from_secs(10);
 
 /// The pod counts of a DaemonSet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Pods {
+struct PodCounts {
     name: String,
     uid: Option<String>,
     wanted: i64,
@@ -66,7 +69,7 @@ struct Monitor {
 
 /// A DaemonSet without pods.
 struct Missing {
-    pods: Pods,
+    pods: PodCounts,
     since: Instant,
     /// Whether this replica has published the Event.
     is_reported: bool,
@@ -76,12 +79,13 @@ impl Speakers {
     /// Runs until dropped. A missing RBAC permission is only logged.
     pub async fn run(self) {
         let (unused_updates, _) = mpsc::channel(1);
-        self.run_with(unused_updates, false).await;
+        let expects_daemon_set = false;
+        self.run_with(unused_updates, expects_daemon_set).await;
     }
 
     /// Like [`Self::run`], and tells the reconciler whether any speaker pod is ready.
-    /// With `is_expected`, a missing DaemonSet counts as an outage.
-    pub(crate) async fn run_with(self, updates: mpsc::Sender<Update>, is_expected: bool) {
+    /// With `expects_daemon_set`, a missing DaemonSet counts as an outage.
+    pub(crate) async fn run_with(self, updates: mpsc::Sender<Update>, expects_daemon_set: bool) {
         let (sender, mut changes) = mpsc::channel(8);
         let kind = ApiResource::erase::<DaemonSet>(&());
         let daemon_sets = Api::namespaced_with(self.client.clone(), &self.namespace, &kind);
@@ -97,7 +101,7 @@ impl Speakers {
                 tokio::select! {
                     change = changes.recv() => match change {
                         Some(change) => {
-                            let is_down = all_down(&mut daemon_sets, &change, is_expected);
+                            let is_down = all_down(&mut daemon_sets, &change, expects_daemon_set);
                             // The reconciler stops first at shutdown.
                             let _ = updates.send(Update::SpeakersDown(is_down)).await;
                             monitor.apply(change, Instant::now());
@@ -122,10 +126,11 @@ impl Speakers {
     }
 
     /// Sets or clears the warning in `/readyz`, and logs each change.
-    fn set_warning(&self, missing: Option<&Pods>) {
+    fn set_warning(&self, missing: Option<&PodCounts>) {
         let namespace = &self.namespace;
         let message = missing.map(|pods| warning(namespace, pods));
-        if !self.readiness.notice(TOPIC, message.clone()) {
+        let has_changed = self.readiness.notice(TOPIC, message.clone());
+        if !has_changed {
             return;
         }
         match message {
@@ -144,7 +149,7 @@ impl Speakers {
 }
 
 impl Monitor {
-    fn apply(&mut self, change: Change<Pods>, now: Instant) {
+    fn apply(&mut self, change: Change<PodCounts>, now: Instant) {
         let daemon_sets = match change {
             Change::Apply(_, pods) => vec![pods],
             Change::Delete(_) => vec![],
@@ -169,13 +174,13 @@ impl Monitor {
     }
 
     /// The DaemonSet that has had no pods for the whole grace period.
-    fn overdue(&self, now: Instant) -> Option<&Pods> {
+    fn overdue(&self, now: Instant) -> Option<&PodCounts> {
         let missing = self.missing.as_ref()?;
         (missing.since + GRACE <= now).then_some(&missing.pods)
     }
 
     /// Returns the overdue DaemonSet once, as soon as this replica is the leader.
-    fn take_unreported(&mut self, now: Instant, is_leading: bool) -> Option<&Pods> {
+    fn take_unreported(&mut self, now: Instant, is_leading: bool) -> Option<&PodCounts> {
         self.overdue(now)?;
         let missing = self.missing.as_mut()?;
         if !is_leading || missing.is_reported {
@@ -201,9 +206,9 @@ pub(crate) async fn any_ready(client: Client, namespace: &str) -> bool {
 }
 
 /// Reads an untyped DaemonSet, because the typed one would link the deserializers of a whole pod template.
-fn pods(object: &DynamicObject) -> Pods {
+fn pods(object: &DynamicObject) -> PodCounts {
     let count = |field: &str| object.data.get("status")?.get(field)?.as_i64();
-    Pods {
+    PodCounts {
         name: object.metadata.name.clone().unwrap_or_default(),
         uid: object.metadata.uid.clone(),
         wanted: count("desiredNumberScheduled").unwrap_or_default(),
@@ -214,8 +219,12 @@ fn pods(object: &DynamicObject) -> Pods {
 
 /// Applies a change, and returns whether no DaemonSet has a ready pod; `None` while the watch fails.
 ///
-/// Unless a DaemonSet `is_expected`, its absence means that speakers are deployed in another way.
-fn all_down(known: &mut Vec<Pods>, change: &Change<Pods>, is_expected: bool) -> Option<bool> {
+/// Without `expects_daemon_set`, a missing DaemonSet means that speakers are deployed in another way.
+fn all_down(
+    known: &mut Vec<PodCounts>,
+    change: &Change<PodCounts>,
+    expects_daemon_set: bool,
+) -> Option<bool> {
     match change {
         Change::Apply(key, pods) => {
             known.retain(|other| other.name != key.name);
@@ -223,24 +232,25 @@ fn all_down(known: &mut Vec<Pods>, change: &Change<Pods>, is_expected: bool) -> 
         }
         Change::Delete(key) => known.retain(|other| other.name != key.name),
         Change::Reset { objects, .. } => *known = objects.values().cloned().collect(),
+        // `Following` says whether the watch works.
         Change::Following(true) => {}
         Change::Following(false) => return None,
     }
     if known.is_empty() {
-        return Some(is_expected);
+        return Some(expects_daemon_set);
     }
     Some(known.iter().all(|pods| pods.ready == 0))
 }
 
 /// The DaemonSet that should have pods and has none, if there is one.
-fn without_pods(daemon_sets: Vec<Pods>) -> Option<Pods> {
+fn without_pods(daemon_sets: Vec<PodCounts>) -> Option<PodCounts> {
     daemon_sets
         .into_iter()
         .find(|pods| pods.wanted > 0 && pods.present == 0)
 }
 
-fn warning(namespace: &str, pods: &Pods) -> String {
-    let Pods { name, wanted, .. } = pods;
+fn warning(namespace: &str, pods: &PodCounts) -> String {
+    let PodCounts { name, wanted, .. } = pods;
     format!(
         "DaemonSet {namespace}/{name} should have {wanted} pods and has none, so no address is announced; \
          `kubectl -n {namespace} describe daemonset {name}` shows the cause. \
@@ -250,7 +260,7 @@ fn warning(namespace: &str, pods: &Pods) -> String {
     )
 }
 
-fn report(namespace: &str, pods: &Pods) -> Report {
+fn report(namespace: &str, pods: &PodCounts) -> Report {
     Report {
         regarding: ObjectReference {
             api_version: Some("apps/v1".to_owned()),
@@ -273,7 +283,7 @@ mod tests {
 
     use super::*;
 
-    fn mk_pods(wanted: i32, present: i32) -> Vec<Pods> {
+    fn mk_pods(wanted: i32, present: i32) -> Vec<PodCounts> {
         let object: DynamicObject = serde_json::from_value(json!({
             "metadata": {"name": "ferrolb-speaker", "namespace": "ferrolb-system", "uid": "u1"},
             "status": {
@@ -285,7 +295,7 @@ mod tests {
         vec![pods(&object)]
     }
 
-    fn mk_change(wanted: i32, present: i32) -> Change<Pods> {
+    fn mk_change(wanted: i32, present: i32) -> Change<PodCounts> {
         let key = ObjectKey::namespaced("ferrolb-system", "ferrolb-speaker");
         Change::Apply(key, mk_pods(wanted, present).remove(0))
     }
@@ -301,7 +311,7 @@ mod tests {
     #[test]
     fn speakers_are_down_only_if_no_daemon_set_has_a_ready_pod() {
         let key = |name| ObjectKey::namespaced("ferrolb-system", name);
-        let other = Pods {
+        let other = PodCounts {
             name: "other".to_owned(),
             ready: 1,
             ..mk_pods(3, 3).remove(0)

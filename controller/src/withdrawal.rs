@@ -9,6 +9,8 @@
 //!
 //! Every replica does all of this, because the leader may have died with the node and its Lease can last minutes.
 //! Each write names the pod's resource version, so only one replica succeeds and publishes the Event.
+//!
+//! A node that most speakers report silent is a *suspect*, and each 100 ms set of probes is a *round*.
 
 mod detector;
 mod endpoints;
@@ -52,7 +54,7 @@ enum Update {
 
 /// The watched objects, by node.
 struct Cluster {
-    /// The peers that each speaker has lost.
+    /// The peers that each speaker reports silent.
     reports: Index<BTreeSet<String>>,
     /// The address of each kubelet, or `None` if its Node is not Ready.
     kubelets: Index<Option<SocketAddr>>,
@@ -110,6 +112,7 @@ pub(crate) async fn run(client: Client, namespaces: Vec<String>, metrics: WatchM
                 }
             }
         }
+        // A node that is no longer a suspect is back or is left to Kubernetes, so its pods need no restoring.
         writer.retain(&detector.suspects());
     }
 }

@@ -38,11 +38,13 @@ pub const DRAIN: &str = "ferrolb.io/drain";
 /// On a claim: moves the address to the named node, if that node is eligible.
 pub const MOVE_TO: &str = "ferrolb.io/move-to";
 
-/// Written on a claim, as `true`, while one of its Services has `loadBalancerSourceRanges`. The ranges may admit one
-/// node's address check and block another's. Speakers need this annotation because they cannot read Services.
+/// Written on a claim, as `true`, while one of its Services has `loadBalancerSourceRanges`. Speakers check a VIP by
+/// connecting to it, and the ranges may admit one node and block another. Speakers need this annotation because they
+/// cannot read Services.
 pub const HAS_SOURCE_RANGES: &str = "status.ferrolb.io/source-ranges";
 
-/// Written on a claim, as `true`, while a holder has session affinity. A node's address checks then all reach one pod.
+/// Written on a claim, as `true`, while one of its Services has session affinity. All test connections from one
+/// speaker then reach the same pod.
 pub const HAS_SESSION_AFFINITY: &str = "status.ferrolb.io/session-affinity";
 
 /// On a pool: keeps its addresses evenly spread over the nodes.

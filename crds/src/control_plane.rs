@@ -1,4 +1,4 @@
-//! The contract of the control plane VIP: `ferrolb-speaker control-plane`, which announces the API server's address.
+//! The names, ports and faults of `ferrolb-speaker control-plane`, which announces the API server's address.
 //!
 //! That program has no API permissions. The controller finds its addresses in the metadata of its pods, and the plugin
 //! reads its state from its metrics.
@@ -77,7 +77,8 @@ pub enum Fault {
     ReadinessUnknown,
     /// The local API server does not listen on the node's address in the VIP's family.
     ApiServerNotListening,
-    /// During a takeover, another program listens on the VIP, on a port that does not lead to the API server.
+    /// While the VIP is being taken over from another program, something listens on the VIP, on a port that does not
+    /// lead to the API server.
     PortNotMapped,
 }
 

@@ -2,6 +2,8 @@
 //!
 //! A proxy either *steers* a Service's connections to the nodes of its pods, or falls back to kube-proxy. Each proxy
 //! publishes its [`Report`] as JSON in an annotation of its Lease.
+//!
+//! A [`Step`] is one of the paths: direct, masquerade or kube-proxy, from best to worst.
 
 mod details;
 mod step;

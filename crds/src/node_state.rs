@@ -36,7 +36,8 @@ pub use self::wait::AddressWait;
 /// The most names in each list of [`Gossip`].
 pub const MAX_PEERS: usize = 128;
 
-/// The annotation with the comma-separated peers that have timed out. It is written only for endpoint withdrawal.
+/// The annotation with the comma-separated peers that have timed out. It is written only for endpoint withdrawal, in
+/// which the controller marks a dead node's pods not ready.
 pub const SILENT_PEERS: &str = "ferrolb.io/silent-peers";
 
 /// The contents of a [`NodeState`].

@@ -2,6 +2,13 @@
 //!
 //! A Service's status names its VIPs, each VIP's claim names its owner, and the Lease of the owner's proxy says which
 //! path the Service's traffic takes. The resulting [`Verdict`] is the condition that the Service should have.
+//!
+//! For example, n1 owns the VIP of the Service `web`, and the proxy on n1 reports that it must masquerade the
+//! traffic. [`Conditions::patches`] yields a condition with the reason `Masqueraded`. Once the watch shows that
+//! condition on the Service, [`Conditions::take_events`] yields an Event. If the proxy stops renewing its Lease, the
+//! reason becomes `ProxyNotRunning`.
+//!
+//! From best to worst, the paths are direct, masquerade and kube-proxy.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -30,17 +37,17 @@ use crate::project::condition;
 const STALE_AFTER: Duration = RENEW_INTERVAL.saturating_mul(3);
 
 /// A change from one of the watches.
-pub(super) enum Event {
+pub(super) enum Update {
     Service(Change<Status>),
-    Claim(Change<Option<Entry>>),
+    Claim(Change<Option<EntryPoint>>),
     Lease(Change<ProxyLease>),
 }
 
 /// Where a VIP's traffic enters the cluster.
 #[derive(PartialEq)]
-pub(super) enum Entry {
+pub(super) enum EntryPoint {
     Owner(Owner),
-    /// The VIP is routed, and has no layer 2 advertisement.
+    /// The VIP has no layer 2 advertisement and thus no owner, so the router may send its traffic to any node.
     AnyNode,
 }
 
@@ -72,10 +79,12 @@ struct Renewal {
 
 #[derive(Default)]
 pub(super) struct Conditions {
+    /// Whether the cluster uses the datapath. If not, all conditions are removed.
     is_enabled: bool,
     services: Index<Status>,
+    /// Each Service's previous path and cause, which decide whether a verdict deserves an Event.
     histories: BTreeMap<ObjectKey, History>,
-    claims: Index<Option<Entry>>,
+    claims: Index<Option<EntryPoint>>,
     leases: Index<ProxyLease>,
     /// The last renewal of each Lease, by the Lease's name.
     renewals: BTreeMap<String, Renewal>,
@@ -104,14 +113,15 @@ pub(super) fn status(service: Service) -> Status {
     }
 }
 
-/// Returns `None` for a layer 2 VIP without an owner.
-pub(super) fn entry_of(NamedClaim(claim): NamedClaim) -> Option<Entry> {
+/// Where the traffic of a claim's VIP enters the cluster. `None` for a layer 2 VIP without an owner.
+pub(super) fn entry_point(NamedClaim(claim): NamedClaim) -> Option<EntryPoint> {
+    // The holders are the Services that the VIP is allocated to.
     let holders = &claim.spec.holders;
     if !holders.is_empty() && holders.iter().all(|holder| !lists_layer2(&holder.advertisements)) {
-        return Some(Entry::AnyNode);
+        return Some(EntryPoint::AnyNode);
     }
     let owner = claim.status?.owner?;
-    Some(Entry::Owner(Owner {
+    Some(EntryPoint::Owner(Owner {
         node: owner.node,
         interfaces: owner.interfaces,
     }))
@@ -132,11 +142,11 @@ impl Conditions {
         }
     }
 
-    pub(super) fn absorb(&mut self, event: Event, now: Duration) {
-        match event {
-            Event::Service(change) => self.absorb_services(change),
-            Event::Claim(change) => drop(self.claims.absorb(change)),
-            Event::Lease(change) => self.absorb_leases(change, now),
+    pub(super) fn absorb(&mut self, update: Update, now: Duration) {
+        match update {
+            Update::Service(change) => self.absorb_services(change),
+            Update::Claim(change) => drop(self.claims.absorb(change)),
+            Update::Lease(change) => self.absorb_leases(change, now),
         }
     }
 
@@ -164,6 +174,7 @@ impl Conditions {
                 self.histories.remove(&changed.key);
                 continue;
             };
+            // The Service is new, or was recreated under the same name.
             if changed.before.is_none_or(|before| before.uid != status.uid) {
                 let reason = status.written.as_ref().map(|written| written.reason.as_str());
                 self.histories.insert(changed.key, History::new(reason));
@@ -171,7 +182,7 @@ impl Conditions {
         }
     }
 
-    /// Events for the changes of step or cause that have reached a Service's status since the last call.
+    /// Events for the changes of path or cause that have reached a Service's status since the last call.
     pub(super) fn take_events(&mut self, now: Duration) -> Vec<Report> {
         let mut events = Vec::new();
         for (key, status) in self.services.iter() {
@@ -225,6 +236,7 @@ impl Conditions {
         let mut worst: Option<Verdict> = None;
         for vip in vips {
             let verdict = self.vip_verdict(service, *vip, now)?;
+            // No path is worse, so the remaining VIPs do not matter, even if their owners are unknown.
             if verdict.path() == Path::KubeProxy {
                 return Some(verdict);
             }
@@ -235,7 +247,7 @@ impl Conditions {
         worst
     }
 
-    /// The verdict of the VIP's owner or, for a routed VIP, the worst verdict of any node.
+    /// The verdict of the VIP's owner or, for a BGP-only VIP, the worst verdict of any node.
     fn vip_verdict(&self, service: &ObjectKey, vip: IpAddr, now: Duration) -> Option<Verdict> {
         let through = |owner: &Owner| match self.proxy(&owner.node, now) {
             Some(proxy) => proxy.verdict(owner, Family::of(vip), &service.to_string()),
@@ -246,8 +258,8 @@ impl Conditions {
         };
         let entry = self.claims.get(&ObjectKey::cluster(claim_name(vip)))?;
         match entry {
-            Some(Entry::Owner(owner)) => Some(through(owner)),
-            Some(Entry::AnyNode) => self
+            Some(EntryPoint::Owner(owner)) => Some(through(owner)),
+            Some(EntryPoint::AnyNode) => self
                 .entry_nodes(now)
                 .map(|node| through(&node))
                 .max_by_key(Verdict::path),
@@ -255,8 +267,10 @@ impl Conditions {
         }
     }
 
-    /// The nodes with a running proxy. If there is none, returns all nodes that have a proxy's Lease.
+    /// The nodes to consider for a BGP-only VIP, each presented as if it were the owner: those with a running proxy.
+    /// If no proxy runs, returns all nodes that have a proxy's Lease, so that the verdict is `ProxyNotRunning`.
     fn entry_nodes(&self, now: Duration) -> impl Iterator<Item = Owner> {
+        // A Lease's name is a fixed prefix followed by the node's name.
         let prefix_len = lease_name("").len();
         let nodes = self
             .renewals
@@ -311,7 +325,7 @@ mod tests {
         let objects = [(ObjectKey::of(&lease.metadata), proxy_lease(lease))].into();
         let mut conditions = Conditions::new(true);
         conditions.absorb(
-            Event::Lease(Change::Reset {
+            Update::Lease(Change::Reset {
                 objects,
                 unreadable: [].into(),
             }),
@@ -323,7 +337,7 @@ mod tests {
         };
         conditions
             .claims
-            .apply(ObjectKey::cluster("10.0.0.1"), Some(Entry::Owner(owner)));
+            .apply(ObjectKey::cluster("10.0.0.1"), Some(EntryPoint::Owner(owner)));
         store(&mut conditions, Value::Null);
         conditions
     }
@@ -339,7 +353,7 @@ mod tests {
             vips: vips.iter().map(|vip| vip.parse().unwrap()).collect(),
             written: serde_json::from_value(entry).unwrap(),
         };
-        conditions.absorb(Event::Service(Change::Apply(web(), status)), Duration::ZERO);
+        conditions.absorb(Update::Service(Change::Apply(web(), status)), Duration::ZERO);
     }
 
     /// Gives a VIP to a node whose proxy has `shop/web` on a step.
@@ -356,13 +370,13 @@ mod tests {
             Report::new(report.clone(), report).into_lease(node, MicroTime(Timestamp::UNIX_EPOCH));
         Details::new(details.clone(), details).add_to(&mut lease);
         let change = Change::Apply(ObjectKey::of(&lease.metadata), proxy_lease(lease));
-        conditions.absorb(Event::Lease(change), Duration::ZERO);
+        conditions.absorb(Update::Lease(change), Duration::ZERO);
         let owner = Owner {
             node: node.into(),
             interfaces: vec!["eth0".into()],
         };
         let claim = ObjectKey::cluster(claim_name(vip.parse().unwrap()));
-        conditions.claims.apply(claim, Some(Entry::Owner(owner)));
+        conditions.claims.apply(claim, Some(EntryPoint::Owner(owner)));
     }
 
     /// Writes the pending condition and returns the reasons of the Events that follow.
@@ -419,7 +433,7 @@ mod tests {
             let mut conditions = conditions("eth0", []);
             announce(&mut conditions, "10.0.0.1", "n0", other);
             let claim = ObjectKey::cluster("10.0.0.1");
-            conditions.claims.apply(claim, Some(Entry::AnyNode));
+            conditions.claims.apply(claim, Some(EntryPoint::AnyNode));
             assert_eq!(entry(&conditions, Duration::ZERO)["reason"], reason);
             assert_eq!(entry(&conditions, STALE_AFTER)["reason"], "ProxyNotRunning");
         }
@@ -437,7 +451,7 @@ mod tests {
         // A new Service of the same name has not been told yet.
         store_as(&mut conditions, "u2", &["10.0.0.1"], Value::Null);
         assert_eq!(settle(&mut conditions, "u2"), ["SourceFilter"]);
-        conditions.absorb(Event::Service(Change::Delete(web())), Duration::ZERO);
+        conditions.absorb(Update::Service(Change::Delete(web())), Duration::ZERO);
         assert!(conditions.histories.is_empty());
     }
 
@@ -457,7 +471,7 @@ mod tests {
             let stored = json!({"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}, "conditions": written});
             let service = serde_json::from_value(json!({"status": stored})).unwrap();
             conditions.absorb(
-                Event::Service(Change::Apply(web(), status(service))),
+                Update::Service(Change::Apply(web(), status(service))),
                 Duration::ZERO,
             );
             assert_eq!(entry(&conditions, Duration::ZERO)["$patch"], expected);
@@ -472,7 +486,7 @@ mod tests {
         assert_eq!(entry(&conditions, RENEW_INTERVAL), Value::Null);
         assert_eq!(entry(&conditions, STALE_AFTER)["reason"], "ProxyNotRunning");
         for is_following in [false, true] {
-            conditions.absorb(Event::Lease(Change::Following(is_following)), STALE_AFTER);
+            conditions.absorb(Update::Lease(Change::Following(is_following)), STALE_AFTER);
             assert_eq!(entry(&conditions, STALE_AFTER), Value::Null);
         }
         conditions.is_enabled = false;

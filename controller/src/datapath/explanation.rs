@@ -15,6 +15,7 @@ pub(super) fn proxy_not_running(owner: &str) -> String {
     )
 }
 
+/// Explains a *step down*: the proxy uses masquerading or kube-proxy instead of the direct path.
 pub(super) fn step_down(step_down: &StepDown, owner: &str, family: Family) -> String {
     let owner = quote(owner);
     let node = quote(&step_down.node);
@@ -69,8 +70,13 @@ pub(super) fn other_interface(owner: &str, announced: &str, steered: &[String]) 
     )
 }
 
-/// `is_total` is set if the owner's proxy steers no Service.
-pub(super) fn fallback(fallback: &Fallback, owner: &str, family: Family, is_total: bool) -> (Reason, String) {
+/// Explains why the proxy leaves a Service to kube-proxy. With `is_node_wide`, it leaves all Services of the family.
+pub(super) fn fallback(
+    fallback: &Fallback,
+    owner: &str,
+    family: Family,
+    is_node_wide: bool,
+) -> (Reason, String) {
     let owner = quote(owner);
     let family = family.as_str();
     match fallback {
@@ -104,7 +110,7 @@ pub(super) fn fallback(fallback: &Fallback, owner: &str, family: Family, is_tota
                 "node {owner} announces the address and has no {family} InternalIP on an Ethernet interface"
             ),
         ),
-        Fallback::TooManyNodes(limit) if is_total => (
+        Fallback::TooManyNodes(limit) if is_node_wide => (
             Reason::TooManyNodes,
             format!(
                 "the cluster has more than {limit} nodes, and node {owner}, which announces the address, does not steer"

@@ -1,6 +1,10 @@
 //! Decides which changes of a Service's Datapath condition deserve an Event.
 //!
 //! An Event is due when the *step* (direct, masquerade or kube-proxy, from best to worst) or its cause changes.
+//!
+//! A [`Verdict`] is the condition's content. For example, a change from `Direct` to `Masqueraded` causes a Warning.
+//! If the Service then loses its endpoints and regains them, still masqueraded, there is no Event. The return to
+//! `Direct` causes a Normal Event.
 
 use std::time::Duration;
 
@@ -20,8 +24,9 @@ const CHOSEN: [Reason; 3] = [Reason::Disabled, Reason::Pinned, Reason::TopologyH
 
 /// The last step and cause of one Service. Standby replicas track it too, so a new leader repeats no Event.
 pub(super) struct History {
+    /// The condition's reason, which determines the step.
     reason: Reason,
-    /// Unknown after a restart, until the next verdict.
+    /// Tells apart the causes of masquerading, which share one reason. `None` until the first verdict.
     cause: Option<Reason>,
     no_proxy_since: Option<Duration>,
 }
@@ -62,9 +67,9 @@ impl History {
         if self.reason == verdict.reason && !has_new_cause {
             return None;
         }
-        let is_step_up = verdict.path() < Path::of(self.reason);
+        let has_improved = verdict.path() < Path::of(self.reason);
         self.reason = verdict.reason;
-        Some(if is_step_up || CHOSEN.contains(&verdict.cause) {
+        Some(if has_improved || CHOSEN.contains(&verdict.cause) {
             Severity::Normal
         } else {
             Severity::Warning

@@ -5,6 +5,10 @@
 //! - The [`Report`] gives a [`Fallback`] for each Service that is left to kube-proxy. Older controllers reject
 //!   unknown variants, so the proxy writes `Disabled` or `ProxyUnreachable` as a placeholder for newer causes.
 //! - The [`Details`] give a [`StepDown`]: the step in use (masquerade or kube-proxy) and the precise cause.
+//!
+//! For example, a firewall between two nodes forces a Service onto kube-proxy. The report says `ProxyUnreachable`,
+//! and the details say `StatefulFirewall`. The [`Verdict`], which becomes the Service's condition, names the
+//! firewall.
 
 #[cfg(test)]
 mod tests;
@@ -42,7 +46,10 @@ impl ProxyState {
     }
 
     /// The path of a Service, by `namespace/name`, through this proxy's node.
+    ///
+    /// The worst path wins, so every cause of using kube-proxy is checked before masquerading.
     pub(super) fn verdict(&self, owner: &Owner, family: Family, service: &str) -> Verdict {
+        // A proxy that steers nothing has one cause for all Services.
         let (interface, fallback) = match self.report.family(family) {
             FamilyReport::Unavailable(fallback) => return self.fallback(fallback, owner, family),
             FamilyReport::Steering { interface, fallbacks } => (interface, fallbacks.get(service)),
@@ -51,6 +58,7 @@ impl ProxyState {
             let explanation = explanation::step_down(down, &owner.node, family);
             Verdict::at_step(down.step, down.cause, &explanation)
         };
+        // The details come before the report's fallback, because their cause is more precise.
         let step_down = self.step_down(family, service, fallback);
         if let Some(down) = step_down.filter(|down| down.step == Step::KubeProxy) {
             return at_step(down);
@@ -68,6 +76,7 @@ impl ProxyState {
         if let Some(explanation) = self.other_interface(owner, family, interface) {
             return Verdict::kube_proxy(Reason::OtherInterface, &explanation);
         }
+        // The Service is masqueraded or direct. A missing entry proves the direct path only if no list was truncated.
         match step_down {
             Some(down) => at_step(down),
             None if may_lack_details || self.report.is_truncated() => Verdict::truncated(),
@@ -79,8 +88,8 @@ impl ProxyState {
     fn step_down(&self, family: Family, service: &str, fallback: Option<&Fallback>) -> Option<&StepDown> {
         let details = self.details.as_ref()?.family(family);
         match fallback {
-            // `ProxyUnreachable` is the placeholder for any firewall or routing problem. The message of
-            // `UnsupportedProtocol` says that the other ports are steered, which a step down may make untrue.
+            // `ProxyUnreachable` may be a placeholder for the firewall or routing problem that the details name.
+            // `UnsupportedProtocol` may concern only one port, whereas a step down to kube-proxy concerns all ports.
             None | Some(Fallback::ProxyUnreachable(_) | Fallback::UnsupportedProtocol(_)) => {
                 details.step_down(service)
             }
@@ -103,8 +112,8 @@ impl ProxyState {
     }
 
     fn fallback(&self, fallback: &Fallback, owner: &Owner, family: Family) -> Verdict {
-        let is_total = matches!(self.report.family(family), FamilyReport::Unavailable(_));
-        let (reason, text) = explanation::fallback(fallback, &owner.node, family, is_total);
+        let is_node_wide = matches!(self.report.family(family), FamilyReport::Unavailable(_));
+        let (reason, text) = explanation::fallback(fallback, &owner.node, family, is_node_wide);
         Verdict::kube_proxy(reason, &text)
     }
 }

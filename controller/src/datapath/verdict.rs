@@ -9,6 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 pub(super) enum Path {
     Direct,
     Masquerade,
+    /// The proxy's report was truncated, and may have omitted the Service.
     Unknown,
     KubeProxy,
 }
@@ -36,7 +37,8 @@ impl Path {
 #[derive(Debug)]
 pub(super) struct Verdict {
     pub(super) reason: Reason,
-    /// The same as `reason`, except on the masquerade step, whose causes share one reason.
+    /// The precise cause. It differs from `reason` only for masqueraded traffic, whose reason is always
+    /// `Masqueraded`.
     pub(super) cause: Reason,
     pub(super) message: String,
 }
@@ -66,6 +68,7 @@ impl Verdict {
         Self::new(reason, reason, &text)
     }
 
+    /// The verdict for the path that the proxy reports, which it calls a step.
     pub(super) fn at_step(step: Step, cause: Cause, explanation: &str) -> Self {
         let cause = cause.reason();
         match step {

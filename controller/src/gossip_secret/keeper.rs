@@ -1,7 +1,11 @@
 //! Watches the gossip Secret, and restores it with the same keys if it is deleted.
 //!
-//! Kubelets deliver a new key at different times, which splits the speakers and moves VIPs. Every replica
-//! therefore remembers the keys. Creation is idempotent, so this needs no Lease.
+//! A new key would reach the nodes at different times. Speakers with different keys cannot hear each other, so
+//! they would move VIPs. Every replica therefore remembers the keys. Creation is idempotent, so this needs no Lease.
+//!
+//! For example, a user deletes the Secret, and 5 s later a replica recreates it with the remembered keys. A replica
+//! that started after the deletion knows no keys. It waits 10 s, and generates a key only if the Secret is still
+//! missing. On a fresh installation no speaker is ready, so the key is generated at once.
 
 use std::io;
 use std::time::Duration;
@@ -126,6 +130,7 @@ impl Keeper {
             Change::Apply(_, keys) => Some(keys),
             Change::Reset { objects, .. } => objects.into_values().next(),
             Change::Delete(_) => None,
+            // The watch has failed or recovered, which says nothing about the Secret.
             Change::Following(_) => return,
         };
         observed.presence = match (found, observed.presence) {

@@ -16,10 +16,11 @@ use tokio::sync::watch;
 pub(crate) struct ServiceLabels {
     pub(crate) service: ServiceKey,
     pub(crate) address: IpAddr,
+    /// The address's owner or, for a failed check, the node through which the address does not answer.
     pub(crate) node: Option<NodeName>,
 }
 
-/// A condition that alerts read. It is in the Service's status, so every leader exports the same.
+/// A condition that alerts read. It is in the Service's status, so its series survives a change of leader.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct ServiceCondition {
     pub(crate) name: &'static str,

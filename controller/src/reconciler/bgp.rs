@@ -1,4 +1,8 @@
 //! Caches the BGP objects: the addresses to exclude from allocation, and the pools that are advertised.
+//!
+//! For example, a BGPAdvertisement selects the pool `lan`, and the NodeState of n1 lists an established IPv4 session
+//! that carries this advertisement. The pool's IPv4 [`Coverage`] is then `Advertised`. If n1's speaker pod stops, its
+//! NodeState no longer counts, and without another session the coverage is `Down`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,7 +17,7 @@ use ferrolb_runtime::index::{Index, ObjectKey};
 use super::list_wait::ListWait;
 use crate::bgp::{BgpChange, PodState, Report};
 
-/// Whether BGP advertises one IP family of a pool. If several advertisements apply, the last variant wins.
+/// Whether BGP advertises one IP family of a pool. Callers combine several results by taking the maximum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Coverage {
     /// There is no peer, or no advertisement selects the pool.
@@ -32,11 +36,13 @@ pub(super) struct BgpCache {
     wait: ListWait,
     /// The addresses of the routers and next hops. Empty if there is no BGPPeer.
     addresses: BTreeSet<IpAddr>,
+    /// `None` stands for a malformed BGPAdvertisement.
     advertisements: Index<Option<Advertisement>>,
-    /// The advertisements that select Services; `None` until that is known.
-    selective: Option<ServiceSelectors>,
+    /// The name and Service selectors of each advertisement that has any. `None` until that is known.
+    service_selectors: Option<ServiceSelectors>,
     /// The BGP sessions of each node's speaker.
     reports: Index<Report>,
+    /// The speaker pods, which show whether the speaker that wrote a report still works.
     pods: Index<PodState>,
 }
 
@@ -51,8 +57,8 @@ impl BgpCache {
     /// Passes on the addresses of the routers and next hops, and the Service selectors.
     pub(super) fn configure(&self, allocator: &mut Allocator) {
         allocator.set_bgp_addresses(&self.addresses);
-        if let Some(selective) = &self.selective {
-            allocator.set_bgp_selectors(selective.clone());
+        if let Some(service_selectors) = &self.service_selectors {
+            allocator.set_bgp_selectors(service_selectors.clone());
         }
     }
 
@@ -62,8 +68,11 @@ impl BgpCache {
     }
 
     /// The names of the advertisements that select Services.
-    pub(super) fn selective(&self) -> impl Iterator<Item = &str> {
-        self.selective.iter().flatten().map(|(name, _)| name.as_str())
+    pub(super) fn names_with_service_selectors(&self) -> impl Iterator<Item = &str> {
+        self.service_selectors
+            .iter()
+            .flatten()
+            .map(|(name, _)| name.as_str())
     }
 
     fn advertisements(&self) -> impl Iterator<Item = &Advertisement> {
@@ -76,8 +85,9 @@ impl BgpCache {
         match change {
             // Without a peer the other watches stop, so their objects are forgotten. A new peer restarts them.
             BgpChange::Peers(addresses) if addresses.is_empty() => {
+                // This also ends the wait, whose default is `ListWait::Over`.
                 *self = Self::default();
-                self.selective = Some(Vec::new());
+                self.service_selectors = Some(Vec::new());
             }
             BgpChange::Peers(addresses) => {
                 self.wait = ListWait::Over;
@@ -85,10 +95,10 @@ impl BgpCache {
             }
             BgpChange::Advertisements(change) => {
                 self.advertisements.absorb(change);
-                let selective = self
+                let service_selectors = self
                     .advertisements()
                     .filter(|advertisement| !advertisement.service_selectors.is_empty());
-                let selective = selective
+                let service_selectors = service_selectors
                     .map(|advertisement| {
                         (
                             advertisement.name.clone(),
@@ -96,14 +106,15 @@ impl BgpCache {
                         )
                     })
                     .collect();
-                self.selective = self.advertisements.is_listed().then_some(selective);
+                self.service_selectors = self.advertisements.is_listed().then_some(service_selectors);
             }
             BgpChange::Reports(change) => drop(self.reports.absorb(change)),
             BgpChange::Pods(change) => drop(self.pods.absorb(change)),
         }
     }
 
-    /// Whether allocation may start. The first call starts the timeout.
+    /// Whether the BGPPeers are listed or the wait has timed out, so that allocation may start. The first call starts
+    /// the timeout.
     pub(super) fn poll_listed(&mut self, now: Time) -> bool {
         // A timeout needs no warning here, because the watch logs its own failures.
         self.wait.poll_expired(now);

@@ -14,7 +14,7 @@ use super::update::{CachedClaim, CachedNode, CachedPool, CachedService, Update};
 use crate::bgp::PodState;
 use crate::checks::failures::NodeChecks;
 
-/// The latest projection of every watched object. A standby maintains it too.
+/// The needed fields of every watched object. A standby maintains it too.
 #[derive(Debug, Default)]
 pub(super) struct Cache {
     pub(super) services: Index<CachedService>,
@@ -24,9 +24,9 @@ pub(super) struct Cache {
     /// `None` stands for a claim whose name is not an address.
     pub(super) claims: Index<Option<CachedClaim>>,
     pub(super) bgp: BgpCache,
-    /// The failed address checks of each node, if it has any.
+    /// For each node, the VIPs that fail the address check (a test connection by a peer) through it, if any.
     pub(super) checks: Index<Option<NodeChecks>>,
-    /// Empty until an address check has failed.
+    /// Shows whether the speaker that reported a failed check still runs. Empty until a check has failed.
     pub(super) speaker_pods: Index<PodState>,
     /// Whether speaker DaemonSets exist and have no ready pod; `None` while that is unknown.
     pub(super) speakers_down: Option<bool>,
@@ -63,7 +63,8 @@ impl Cache {
     }
 
     /// Passes an event to the allocator, together with the cached data that [`Event`] has no field for: a Service's
-    /// hints, a claim's restore time or a pool's configuration.
+    /// hints (its external IPs and remembered addresses), the time when a claim was restored from a backup, or a
+    /// pool's IPv6 prefix and Service selectors.
     pub(super) fn apply(&self, allocator: &mut Allocator, event: Event, now: Now) {
         match event {
             Event::ServiceApplied(service) => {
@@ -155,6 +156,7 @@ fn pool_event(key: &ObjectKey, _: Option<CachedPool>, current: Option<&CachedPoo
     })
 }
 
+/// The outer `Option`s say whether the object exists, and the inner ones whether its name is an address.
 fn claim_event(
     key: &ObjectKey,
     before: Option<Option<CachedClaim>>,

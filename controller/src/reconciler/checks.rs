@@ -1,6 +1,12 @@
-//! Turns the address check's verdicts into Events of Services, and provides the per-Service metrics. No I/O.
+//! Turns the problems that speakers find with VIPs into Events, and provides the per-Service metrics. No I/O.
 //!
-//! Any speaker can write any claim and NodeState, so free text from those objects is never copied into an Event.
+//! In the *address check*, speakers connect to each other's VIPs like clients. If a VIP does not answer through n1,
+//! n1's NodeState lists the failure. Each *holder*, a Service that the VIP is allocated to, then gets one Warning
+//! Event, and a metric series while the failure lasts. Holders also get an Event if their claim says that a *foreign
+//! host*, one outside the cluster, answers for the VIP.
+//!
+//! Any speaker can write any claim and NodeState. Names from those objects are validated and free text is never
+//! copied, so that a compromised node cannot put its own text into Events or metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -25,22 +31,23 @@ use crate::metrics::{ServiceCondition, ServiceLabels, ServiceSeries};
 /// The minimum time between two updates.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Emits one Event per verdict. The reporter lasts for one leadership term, so a new leader repeats the Events of
-/// the current verdicts once.
+/// Emits one Event per problem. The reporter lasts for one leadership term, so a new leader repeats the Events of
+/// the current problems once.
 #[derive(Default)]
 pub(super) struct CheckReporter {
     /// The earliest time of the next update.
     due: Time,
     is_up_to_date: bool,
-    /// The verdicts of the last update, whose Events have been emitted.
-    reported: BTreeSet<Verdict>,
+    /// The problems of the last update, whose Events have been emitted.
+    reported: BTreeSet<ProblemKey>,
 }
 
+/// Identifies a [`Problem`] from one update to the next.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Verdict {
+struct ProblemKey {
     service: ServiceKey,
     address: IpAddr,
-    /// The node through which the check fails. `None` if the verdict is that a foreign host answers.
+    /// The node through which the check fails. `None` if a foreign host answers.
     node: Option<NodeName>,
     reason: &'static str,
 }
@@ -61,7 +68,7 @@ impl CheckReporter {
         self.is_up_to_date = false;
     }
 
-    /// Returns the Events of new verdicts and all per-Service metric series, if an update is due.
+    /// Returns the Events of new problems and all per-Service metric series, if an update is due.
     pub(super) fn poll(&mut self, cache: &Cache, now: Time) -> Option<(Vec<KubernetesEvent>, ServiceSeries)> {
         if self.is_up_to_date || now < self.due {
             return None;
@@ -72,20 +79,20 @@ impl CheckReporter {
         let mut events = Vec::new();
         let mut failed = Vec::new();
         for problem in failed_checks(cache).into_iter().chain(foreign_hosts(cache)) {
-            let verdict = Verdict {
+            let key = ProblemKey {
                 service: problem.holder.service.clone(),
                 address: problem.address,
                 node: problem.node,
                 reason: problem.reason.as_str(),
             };
-            let is_duplicate = !self.reported.insert(verdict.clone());
+            let is_duplicate = !self.reported.insert(key.clone());
             if is_duplicate {
                 continue;
             }
-            if !previous.contains(&verdict) {
+            if !previous.contains(&key) {
                 events.push(KubernetesEvent {
                     regarding: Regarding::Service {
-                        key: verdict.service.clone(),
+                        key: key.service.clone(),
                         uid: problem.holder.uid.clone(),
                     },
                     is_warning: true,
@@ -93,11 +100,12 @@ impl CheckReporter {
                     message: problem.message,
                 });
             }
-            if verdict.node.is_some() {
+            // The metric covers only failed checks, not foreign hosts.
+            if key.node.is_some() {
                 let labels = ServiceLabels {
-                    service: verdict.service,
-                    address: verdict.address,
-                    node: verdict.node,
+                    service: key.service,
+                    address: key.address,
+                    node: key.node,
                 };
                 failed.push((labels, problem.reason));
             }
@@ -153,7 +161,10 @@ fn foreign_hosts(cache: &Cache) -> Vec<Problem<'_>> {
     problems
 }
 
-/// The claim's holders, except those with a name that no Service can have.
+/// The Services that the claim's address is allocated to.
+///
+/// A claim can list arbitrary text as a Service, which would end up in Events and metric labels. `is_possible` admits
+/// only namespaces and names that are DNS labels, as those of every real Service are.
 fn holders(claim: &CachedClaim) -> impl Iterator<Item = &Holder> {
     claim
         .claim
@@ -163,7 +174,8 @@ fn holders(claim: &CachedClaim) -> impl Iterator<Item = &Holder> {
         .filter(|holder| holder.service.is_possible())
 }
 
-/// The failures that working speakers report, each with its node.
+/// The current failures, each with its node. A NodeState outlives its speaker, so it counts only while the Node is
+/// Ready and the speaker's pod works.
 fn current_failures(cache: &Cache) -> impl Iterator<Item = (&str, &Failure)> {
     let pods = BTreeMap::from_iter(
         cache
@@ -193,6 +205,7 @@ fn describe(
         return None;
     }
     let mut target_port = None;
+    // Services can share an address, and a closed port concerns only the Service that has this port.
     if failure.reason == Reason::PortClosed {
         let closed = holder
             .ports
@@ -207,6 +220,7 @@ fn describe(
     let mut diagnosis = Diagnosis::new(failure.reason, failure.address, node);
     diagnosis.port = failure.port;
     diagnosis.target_port = target_port.as_deref();
+    // Name the node through which the same check passes only if such a Node exists.
     diagnosis.passes_through = failure
         .passes_through
         .as_deref()
@@ -253,6 +267,8 @@ fn conditions(cache: &Cache) -> Vec<(ServiceKey, ServiceCondition)> {
 
 /// For each address of each Service, whether a node serves it.
 fn announced(cache: &Cache) -> Vec<(ServiceLabels, bool)> {
+    // The view combines a claim's owner, its `Announced` condition and the BGP sessions. An address whose state is
+    // unknown gets no series.
     let view = View::new(cache);
     let mut series = Vec::with_capacity(cache.claims.len());
     for (key, cached) in cache.claims.iter() {

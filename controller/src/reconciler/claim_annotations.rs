@@ -1,6 +1,7 @@
 //! Annotates each claim with whether one of its Services has source ranges or session affinity.
 //!
-//! The speakers' address check needs to know that, and speakers cannot read Services.
+//! Speakers test each other's VIPs by connecting to them. Both settings, together called *source rules*, make the
+//! result depend on which node connects. Speakers cannot read Services, so they learn of the settings from the claim.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,12 +26,12 @@ const RETRY: Duration = Duration::from_secs(5);
 const BATCH: usize = 100;
 
 #[derive(Default)]
-pub(super) struct SourceRuleRecorder {
+pub(super) struct ClaimAnnotator {
     due: Time,
     writes: JoinSet<()>,
 }
 
-impl SourceRuleRecorder {
+impl ClaimAnnotator {
     /// Starts the writes that are due. The leader calls this at least once a second.
     pub(super) fn poll(&mut self, cache: &Cache, term: &Term, executor: &Executor, now: Time) {
         // Reap the previous batch, if it has finished.
@@ -57,6 +58,7 @@ fn patches(cache: &Cache) -> Vec<(String, Value)> {
     let mut patches = Vec::new();
     for (key, cached) in cache.claims.iter() {
         let Some(cached) = cached else { continue };
+        // Several Services can share the address. A setting counts if any of them has it.
         let holders = cached.claim.spec.holders.iter();
         let wanted = holders
             .filter_map(|holder| rules_by_service.get(&holder.service).copied())
@@ -82,6 +84,7 @@ async fn send(executor: Executor, term: Term, patches: Vec<(String, Value)>) {
     let claims = executor.claims();
     let params = params();
     for (claim, patch) in patches {
+        // Stop if the leader's Lease may have expired.
         if !term.is_certain() {
             return;
         }

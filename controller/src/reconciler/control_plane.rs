@@ -1,6 +1,7 @@
 //! Collects the control plane VIPs from the watch of their pods.
 //!
-//! An address is kept until the process exits, because an upgrade deletes a mirror pod while the address stays in use.
+//! A control plane VIP is the API server's address, so no Service may get it. It stays excluded until the process
+//! exits: an upgrade briefly removes a static pod from the API, while the address stays in use.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -3,8 +3,11 @@
 //! A pool may consist of the nodes' own addresses. With the record, speakers still know such an address after its
 //! Node changes or is deleted. A record lasts for as long as the pool contains the address.
 //!
-//! A Node that takes an ordinary VIP is an address conflict, and the VIP must work again once that is resolved.
-//! Two cases are therefore not recorded:
+//! For example, a pool has only 10.0.0.11, the InternalIP of n1, and gets the record `10.0.0.11: n1`. If n1 is
+//! deleted, no other node takes the address over, because only a Node that lists a recorded address announces it.
+//!
+//! A Node can also get an ordinary VIP by mistake, as from DHCP. A record would leave that VIP unannounced even after
+//! the mistake is fixed. Two cases are therefore not recorded:
 //!
 //! - The pool also has addresses of the same IP family that belong to no Node.
 //! - The address was already a VIP when a Node first listed it.
@@ -57,7 +60,8 @@ impl OwnAddresses {
         let before = self.nodes.take();
         let own = nodes_by_address.into_iter().filter_map(|(address, nodes)| {
             let is_internal = nodes.iter().any(|(_, node)| node.internal_ips.contains(&address));
-            // Nodes can share an ExternalIP, but a repeated InternalIP comes from a stale Node object.
+            // An ExternalIP that several Nodes list belongs to none of them. A repeated InternalIP still belongs to
+            // one machine, because the other Node objects are stale.
             if nodes.len() > 1 && !is_internal {
                 return None;
             }
@@ -66,9 +70,11 @@ impl OwnAddresses {
                 // At startup it is unknown which came first, so only an InternalIP counts as the Node's own.
                 None => is_internal,
             };
+            // The claim had the address first, so it is a VIP.
             if !was_own && cache.claim(address).is_some() {
                 return None;
             }
+            // Prefer a Ready Node to a stale one.
             let (key, _) = nodes.iter().max_by_key(|(_, node)| node.is_ready)?;
             Some((address, key.name.clone()))
         });
@@ -76,6 +82,7 @@ impl OwnAddresses {
     }
 }
 
+/// Writes the records while this replica is the leader.
 #[derive(Default)]
 pub(super) struct NodeAddressRecorder {
     due: Time,

@@ -5,6 +5,10 @@
 //! status. A new status is written only after it has stayed the same for a hold time.
 //!
 //! The allocator reads the prefix from the status, so the prefix is stored before any Service moves.
+//!
+//! For example, the ISP replaces 2001:db8:a::/64 with 2001:db8:b::/64. Once most nodes report the new prefix, a
+//! status with that prefix becomes the pool's [`Proposal`]. If each poll derives the same status for 1.5 s, it is
+//! written.
 
 mod status;
 
@@ -14,7 +18,7 @@ use std::time::Duration;
 use ferrolb_core::allocator::{KubernetesEvent, Regarding};
 use ferrolb_core::net::prefix::Prefix;
 use ferrolb_core::reason::Reason;
-use ferrolb_core::resources::pool::prefix::{Link, PrefixMode, choose};
+use ferrolb_core::resources::pool::prefix::{Link, choose};
 use ferrolb_core::resources::pool::{Pool, PoolName};
 use ferrolb_core::time::Time;
 use ferrolb_crds::NodeState;
@@ -47,8 +51,10 @@ const RETRY: Duration = Duration::from_secs(2);
 pub(crate) struct PrefixFollower {
     client: Client,
     metrics: WatchMetrics,
+    /// `None` on a standby, and while no pool needs the watch.
     states: Option<NodeStates>,
     proposals: BTreeMap<PoolName, Proposal>,
+    /// The earliest time of the next check.
     due: Time,
     writes: JoinSet<Option<KubernetesEvent>>,
 }
@@ -82,22 +88,24 @@ impl PrefixFollower {
 
     /// Starts the writes that are due. Must be called at least once a second.
     pub(super) fn poll(&mut self, cache: &Cache, leader: Option<&Leader>, now: Time) {
+        // Only a leader with a complete cache follows prefixes.
         let Some(leader) = leader.filter(|leader| leader.is_synced) else {
             self.states = None;
             self.proposals.clear();
             self.writes.abort_all();
             return;
         };
+        // Also wait while writes are in flight, or the leader's Lease may have expired.
         if now < self.due || !self.writes.is_empty() || !leader.term.is_certain() {
             return;
         }
         self.due = now + INTERVAL;
+        // A proposal survives only if this poll makes it again, so each early exit below restarts its hold time.
         let mut earlier_proposals = std::mem::take(&mut self.proposals);
-        // `PrefixMode::Written` means that `followPrefix` is off. Such a pool may still have a status to remove.
+        // A pool whose `followPrefix` was turned off may still have a status to remove.
         let pools = cache.pools.iter().map(|(_, pool)| pool);
-        let pools = Vec::from_iter(
-            pools.filter(|pool| pool.prefix.mode != PrefixMode::Written || pool.prefix.status.is_some()),
-        );
+        let pools =
+            Vec::from_iter(pools.filter(|pool| pool.prefix.is_followed() || pool.prefix.status.is_some()));
         if pools.is_empty() {
             self.states = None;
             return;
@@ -109,18 +117,20 @@ impl PrefixFollower {
         if !links.is_listed() || links.is_outdated() || cache.nodes.is_outdated() {
             return;
         }
+        // Only Ready nodes count, because a dead node's NodeState keeps the old prefix.
         let nodes = Vec::from_iter(links.iter().filter_map(|(key, links)| {
             let node = cache.nodes.get(key).filter(|node| node.is_ready)?;
             Some((&node.labels, links.as_slice()))
         }));
         for CachedPool { pool, prefix, .. } in pools {
             let stored = prefix.status.as_deref();
-            let (wanted, hold) = if prefix.mode == PrefixMode::Written {
-                (None, status::HOLD)
-            } else {
-                let agreed = choose(pool, &prefix.layer2, leader.allocator.prefix(&pool.name), &nodes);
+            let (wanted, hold) = if prefix.is_followed() {
+                let in_use = leader.allocator.prefix(&pool.name);
+                let agreed = choose(pool, &prefix.layer2, in_use, &nodes);
                 let (next, hold) = status::next(stored, agreed);
                 (Some(next), hold)
+            } else {
+                (None, status::HOLD)
             };
             if wanted.as_ref() == stored {
                 continue;

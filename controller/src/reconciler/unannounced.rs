@@ -3,6 +3,8 @@
 //! A speaker writes the cause to the claim's `Announced` condition. The controller writes that condition when no
 //! speaker does, as for a BGP-only address, and mirrors it to the Services. Healthy objects have no such condition, and
 //! cost neither writes nor memory.
+//!
+//! The [`Monitor`] decides which conditions to write, and this module sends the patches.
 
 mod monitor;
 mod view;
@@ -21,7 +23,7 @@ use kube::api::{Api, Patch};
 use tokio::task::JoinSet;
 use tracing::warn;
 
-use self::monitor::{Monitor, Write};
+use self::monitor::{Kind, Monitor, Write};
 pub(super) use self::view::View;
 use super::cache::Cache;
 use crate::executor::{params, with_timeout};
@@ -39,6 +41,7 @@ pub(crate) struct UnannouncedReporter {
 }
 
 impl UnannouncedReporter {
+    /// `timeout` is how long the speakers get to announce an address or give a cause.
     pub(crate) fn new(client: Client, timeout: Duration) -> Self {
         Self {
             client,
@@ -57,11 +60,13 @@ impl UnannouncedReporter {
 
     /// Starts the writes that are due. The leader calls this at least once a second.
     pub(super) fn poll(&mut self, cache: &Cache, term: &Term, metrics: &Metrics, now: Now) {
+        // Also wait while writes are in flight, or the leader's Lease may have expired.
         if now.time < self.due || !self.writes.is_empty() || !term.is_certain() {
             return;
         }
         let plan = self.monitor.plan(cache, now);
         metrics.unannounced(&plan.reasons);
+        // A batch has a limited size, so after one the next check follows without a delay.
         if plan.writes.is_empty() {
             self.due = now.time + INTERVAL;
         }
@@ -83,9 +88,15 @@ impl UnannouncedReporter {
 
 /// Sends a patch, and returns its Event on success.
 async fn send(client: Client, write: Write) -> Option<KubernetesEvent> {
-    let Write { object, patch, event } = write;
+    let Write {
+        kind,
+        object,
+        patch,
+        event,
+    } = write;
     let request = async {
-        if object.namespace.is_empty() {
+        // Custom resources do not support strategic merge, so a claim's patch replaces its whole list of conditions.
+        if kind == Kind::Claim {
             let claims = Api::<Parsed<NamedClaim>>::all(client);
             claims
                 .patch_status(&object.name, &params(), &Patch::Merge(patch))

@@ -53,6 +53,7 @@ pub(crate) enum Update {
     Node(Change<CachedNode>),
     Pool(Change<CachedPool>),
     Claim(Change<Option<CachedClaim>>),
+    /// The VIPs that fail the speakers' connection tests through a node, or `None` if there are none.
     Checks(Change<Option<NodeChecks>>),
     SpeakerPod(Change<PodState>),
     /// Whether no speaker pod is ready, or `None` if that is unknown.
@@ -62,12 +63,15 @@ pub(crate) enum Update {
 /// A Service. The optional parts are boxed, because most Services have neither.
 #[derive(Debug, PartialEq)]
 pub(crate) struct CachedService {
+    /// The fields that the allocator reads, and the load balancer class.
     pub(crate) known: KnownService,
+    /// `spec.externalIPs` and the addresses that an annotation remembers, which guide allocation.
     pub(super) hints: Option<Box<ServiceHints>>,
     /// The `Announced` condition, which exists only while an address is not announced.
     pub(super) announced: Option<Box<Condition>>,
     /// The conditions that are exported as metrics.
     pub(super) exported: Box<[ServiceCondition]>,
+    /// Whether the Service has source ranges or session affinity.
     pub(super) source_rules: SourceRules,
     /// The TCP ports that differ from their target.
     target_ports: Box<[(i32, IntOrString)]>,
@@ -86,19 +90,22 @@ pub(crate) struct CachedNode {
 #[derive(Debug, PartialEq)]
 pub(crate) struct CachedPool {
     pub(super) pool: Pool,
+    /// The allocator's settings that [`Pool`] has no field for.
     pub(super) config: PoolConfig,
     /// BGPAdvertisements select pools by label.
     pub(super) labels: Labels,
+    /// Whether an annotation says that another program advertises the pool.
     pub(super) is_advertised_externally: bool,
     pub(super) prefix: PoolPrefix,
     /// The addresses that the pool's status records as a Node's own, each with that Node's name.
     pub(super) node_addresses: BTreeMap<IpAddr, String>,
 }
 
-/// The inputs and the stored result of `followPrefix`.
+/// The inputs and the stored result of `followPrefix`, which moves a pool to the router's current IPv6 prefix.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct PoolPrefix {
     pub(super) mode: PrefixMode,
+    /// Selects the nodes and interfaces whose prefixes count. Empty without `followPrefix`.
     pub(super) layer2: Vec<Advertisement>,
     pub(super) status: Option<Box<PrefixStatus>>,
 }
@@ -106,10 +113,11 @@ pub(super) struct PoolPrefix {
 #[derive(Debug, PartialEq)]
 pub(crate) struct CachedClaim {
     pub(super) claim: Claim,
+    /// When the claim was recreated from a backup, unless the controller has written to it since.
     pub(super) restored_at: Option<Timestamp>,
     /// The node that announces the address. `None` if there is none, or its name is not valid for a Node.
     pub(super) owner: Option<NodeName>,
-    /// The settings that the claim's annotations record.
+    /// Whether the claim's annotations say that one of its Services has source ranges or session affinity.
     pub(super) source_rules: SourceRules,
     /// All conditions, including those of other writers, because a merge patch replaces the whole list.
     pub(super) conditions: Vec<Condition>,
@@ -186,6 +194,7 @@ impl CachedPool {
         }
     }
 
+    /// A placeholder for a pool that failed to parse.
     pub(crate) fn unreadable(object: &Unreadable) -> Self {
         let pool = project::unreadable_pool(object);
         let labels = object.metadata.labels.clone().unwrap_or_default();
@@ -197,6 +206,13 @@ impl CachedPool {
             config: PoolConfig::default().with_prefix_mode(PrefixMode::Written),
             is_advertised_externally: is_set(&object.metadata, ADVERTISED_EXTERNALLY),
         }
+    }
+}
+
+impl PoolPrefix {
+    /// Whether the pool has `followPrefix`, instead of using the prefix that is written in its spec.
+    pub(super) fn is_followed(&self) -> bool {
+        self.mode != PrefixMode::Written
     }
 }
 
@@ -223,6 +239,7 @@ impl CachedClaim {
         })
     }
 
+    /// The readable fields of a claim that failed to parse.
     pub(crate) fn unreadable(object: &Unreadable) -> Option<Self> {
         let conditions = object.raw.pointer("/status/conditions").cloned();
         Some(Self {

@@ -4,14 +4,18 @@
 //! In each round, the controller probes the suspect and some witnesses by connecting to their kubelets. The suspect
 //! is dead, and its pods are *withdrawn* from their Services, after [`SILENT_ROUNDS`] rounds without a sign of life:
 //!
-//! | Sign of life | Rules out |
+//! | Sign of life | What has happened instead of a death |
 //! |---|---|
 //! | It answers a probe | A pause, a failed speaker, blocked gossip |
 //! | Its speaker reports a witness silent | A partition in which it reaches the API server |
 //! | Its kubelet renews its Lease | Such a partition while its speaker is down too |
 //!
-//! A round counts only if two witnesses accept the same probe, so neither a firewall nor the controller's own isolation
-//! or stall looks like a death. A node is withdrawn once per suspicion, so the controller never fights its kubelet.
+//! A round counts only if two witnesses accept their probes, so neither a firewall nor the controller's own isolation
+//! or stall looks like a death. A node is withdrawn only once while it is a suspect: if its kubelet marks the pods
+//! ready again, they stay ready.
+//!
+//! For example, n1 and n2 report n3 silent. For 4 s both accept every probe and n3 answers none, so n3 is withdrawn
+//! and the probes stop. When n1 and n2 hear n3 again, it is probed again, and its first answer restores its pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -45,7 +49,7 @@ const PROBED_WITNESSES: usize = 3;
 /// A node that has a NodeState.
 pub(super) struct Member<'a> {
     pub(super) is_ready: bool,
-    /// The peers that its speaker has lost.
+    /// The peers that its speaker reports silent.
     pub(super) silent: &'a BTreeSet<String>,
 }
 
@@ -122,6 +126,7 @@ impl Detector {
                 since: now,
                 ..Suspect::default()
             });
+            // A withdrawn node stays a suspect even without a majority, so that its pods can be restored.
             if !voters.is_empty() || suspect.is_withdrawn() {
                 suspect.reports_a_witness = voters.iter().any(|voter| member.silent.contains(*voter));
                 suspect.witnesses = voters
@@ -156,7 +161,7 @@ impl Detector {
         actions
     }
 
-    /// Repeats a withdrawal that wrote nothing, if the node stays silent.
+    /// Repeats a withdrawal that wrote nothing, by winding the count back by [`RETRY_ROUNDS`].
     pub(super) fn retry(&mut self, node: &str) {
         if let Some(suspect) = self.suspects.get_mut(node) {
             suspect.silent_rounds = Some(SILENT_ROUNDS - RETRY_ROUNDS);
@@ -185,7 +190,8 @@ impl Suspect {
         // An answer before the first probe is left over from an earlier suspicion.
         let has_answered = self.silent_rounds.is_some() && answers.contains_key(node);
         if self.witnesses.is_empty() {
-            // Either the withdrawn node is back, or its witnesses have restarted. Only an answer tells which.
+            // The node was withdrawn, and no majority reports it silent any more. Either it is back, or its witnesses
+            // have restarted and forgotten it. Only an answer tells which.
             if has_answered {
                 actions.insert(Action::Restore(node.to_owned()));
                 return Suspicion::Ends;
@@ -193,6 +199,7 @@ impl Suspect {
             actions.insert(Action::Probe(node.to_owned()));
             return Suspicion::Continues;
         }
+        // The node is withdrawn and still reported silent, so there is nothing to probe for.
         if self.is_withdrawn() {
             return Suspicion::Continues;
         }
@@ -205,6 +212,7 @@ impl Suspect {
         if answer_proves_life || self.reports_a_witness {
             self.alive_until = now + ALIVE_FOR;
         }
+        // A recent sign of life suspends the probes, and the count starts over afterwards.
         if now < self.alive_until {
             self.silent_rounds = None;
             self.uncounted_rounds = 0;
@@ -227,7 +235,8 @@ impl Suspect {
             }
         }
 
-        if self.is_withdrawn() {
+        let has_reached_limit = self.silent_rounds == Some(SILENT_ROUNDS);
+        if has_reached_limit {
             actions.insert(Action::Withdraw(node.to_owned()));
         } else {
             actions.extend(self.witnesses.iter().cloned().map(Action::Probe));

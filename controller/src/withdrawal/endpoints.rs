@@ -42,7 +42,8 @@ impl Endpoints {
         };
         let key = |name: &str| ObjectKey::namespaced(slice.namespace().unwrap_or_default(), name);
         let family = text(&slice.data, "/addressType").unwrap_or_default();
-        // The empty name also covers a headless Service without ports.
+        // Every slice also joins the group with the empty port name, so that a headless Service without ports has
+        // one.
         for port in items(slice, "/ports")
             .filter_map(|port| text(port, "/name"))
             .chain([""])

@@ -48,8 +48,15 @@ pub(super) struct PodWriter {
 struct Write {
     pod: ObjectKey,
     node: String,
-    /// The readiness to set: false withdraws the pod, and true restores it.
-    is_ready: bool,
+    operation: Operation,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Operation {
+    /// Sets the Ready condition to False.
+    Withdraw,
+    /// Sets the Ready condition back to True.
+    Restore,
 }
 
 impl PodWriter {
@@ -62,7 +69,8 @@ impl PodWriter {
         }
     }
 
-    /// Marks the node's pods not ready, if their Services have other endpoints outside the `suspects`.
+    /// Marks the node's pods not ready, if their Services have other ready endpoints. Endpoints on the `suspects`,
+    /// the nodes that may be dead too, do not count.
     ///
     /// Fails only before the first write. A pod that cannot be written is logged and left to Kubernetes.
     pub(super) async fn withdraw(&mut self, node: &str, suspects: &BTreeSet<&str>) -> Result<(), ApiError> {
@@ -92,7 +100,7 @@ impl PodWriter {
             pods = pods.len(),
             "Node is dead; withdrawing its endpoints"
         );
-        self.write_all(node, pods.clone(), false).await;
+        self.write_all(node, pods.clone(), Operation::Withdraw).await;
         self.withdrawn.insert(node.to_owned(), pods);
         Ok(())
     }
@@ -105,7 +113,7 @@ impl PodWriter {
             node, "Node is back; restoring its endpoints"
         );
         let pods = self.withdrawn.remove(node).unwrap_or_default();
-        self.write_all(node, pods, true).await;
+        self.write_all(node, pods, Operation::Restore).await;
     }
 
     /// Forgets the pods of all other nodes.
@@ -134,7 +142,7 @@ impl PodWriter {
         }
     }
 
-    async fn write_all(&self, node: &str, pods: BTreeSet<ObjectKey>, is_ready: bool) {
+    async fn write_all(&self, node: &str, pods: BTreeSet<ObjectKey>, operation: Operation) {
         let mut writes = JoinSet::new();
         for pod in pods {
             if writes.len() == CONCURRENCY {
@@ -143,7 +151,7 @@ impl PodWriter {
             let write = Write {
                 pod,
                 node: node.to_owned(),
-                is_ready,
+                operation,
             };
             writes.spawn(write.run(self.client.clone(), self.events.clone()));
         }
@@ -178,22 +186,24 @@ impl Write {
         if !self.applies_to(&pod) {
             return Ok(());
         }
-        let message = (!self.is_ready).then(|| format!(
+        let is_withdrawal = self.operation == Operation::Withdraw;
+        let message = is_withdrawal.then(|| format!(
             "FerroLB marked the pod not ready: most speakers have lost node {}, and it has not answered for 4 s", self.node
         ));
         let patch: Patch<Value> = Patch::Strategic(json!({
             "metadata": {"resourceVersion": pod.metadata.resource_version},
             "status": {"conditions": [{
                 "type": "Ready",
-                "status": if self.is_ready { "True" } else { "False" },
-                "reason": (!self.is_ready).then_some(REASON),
+                "status": if is_withdrawal { "False" } else { "True" },
+                "reason": is_withdrawal.then_some(REASON),
                 "message": message,
                 "lastTransitionTime": Time(clock::timestamp()),
             }]},
         }));
         let result =
             with_timeout(api.patch_status(&self.pod.name, &PatchParams::apply(FIELD_MANAGER), &patch)).await;
-        // An unknown outcome gets the Event too: if the patch did succeed, the next attempt returns early.
+        // After a timeout the patch may have succeeded. The next attempt would then find nothing to do and publish no
+        // Event, so an unknown outcome publishes it now.
         let may_be_written = match &result {
             Ok(_) => true,
             Err(error) => error.reason.is_outcome_unknown(),
@@ -217,11 +227,12 @@ impl Write {
         if text(&pod.data, "/spec/nodeName") != Some(&self.node) {
             return false;
         }
-        if is_true(pod, "Ready") == self.is_ready {
-            return false;
+        let is_ready = is_true(pod, "Ready");
+        if self.operation == Operation::Withdraw {
+            return is_ready;
         }
-        if !self.is_ready {
-            return true;
+        if is_ready {
+            return false;
         }
         // Restore only a withdrawal that the kubelet has not overwritten.
         let reason = condition(pod, "Ready").and_then(|ready| text(ready, "/reason"));
@@ -247,13 +258,13 @@ mod tests {
                 {"type": "ContainersReady", "status": containers},
             ]}});
             let pod = serde_json::from_value(pod).unwrap();
-            let write = |is_ready| Write {
+            let write = |operation| Write {
                 pod: ObjectKey::default(),
                 node: "n1".to_owned(),
-                is_ready,
+                operation,
             };
             assert_eq!(
-                [false, true].map(|it| write(it).applies_to(&pod)),
+                [Operation::Withdraw, Operation::Restore].map(|operation| write(operation).applies_to(&pod)),
                 expected,
                 "{pod:?}"
             );

@@ -71,6 +71,7 @@ fn check_datapath(object: &api::Service) -> Option<Warning> {
     let is_local = spec.and_then(|spec| spec.external_traffic_policy.as_deref()) == Some("Local");
     let is_boolean = value.trim().to_lowercase().parse::<bool>().is_ok();
     let value = quote(value);
+    // The value is a boolean, or pins the Service to a step: the path direct, masquerade or kube-proxy.
     match Step::pinned(object.annotations()) {
         Some(Step::Masquerade) if is_local => Some(Warning {
             reason: Reason::AnnotationIgnored.as_str(),

@@ -1,7 +1,10 @@
 //! The schemas and CEL rules of the BGP resources' fields. `convert::bgp` repeats these checks in Rust.
 //!
-//! Every list and string under a rule has a limit, which the API server's cost estimate needs. Messages quote no
-//! numbers, and addresses are compared as text, because Kubernetes 1.31 estimates an unbounded cost for both.
+//! The API server estimates the worst-case cost of each CEL expression, and rejects the CRD if it is too high. Every
+//! list and string that a rule reads therefore has a maximum length.
+//!
+//! Kubernetes 1.31 estimates an unbounded cost for converting a number to a string, and for comparing two IP values.
+//! So error messages do not repeat the value of a numeric field, and rules compare addresses as strings.
 
 use ferrolb_core::bgp::routes::Community;
 use schemars::{Schema, SchemaGenerator, json_schema};

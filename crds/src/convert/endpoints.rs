@@ -54,10 +54,11 @@ pub struct SliceInfo {
     family: Option<Family>,
     /// The nodes with a usable endpoint, each with the state of its best one.
     hosts: Hosts,
+    /// All endpoints, whatever their conditions. The election uses them to prefer a node with a pod.
     pods: Vec<Pod>,
     /// Whether the slice has a ready endpoint that names no node.
     has_nodeless: bool,
-    /// One ready pod per node, for the address check.
+    /// One ready pod per node, for the address check, in which speakers test VIPs by connecting to them.
     ready_pods: Box<[ReadyPod]>,
     /// Whether the slice has an endpoint that is ready only through `publishNotReadyAddresses`.
     has_unhealthy: bool,
@@ -247,7 +248,7 @@ pub fn serving_nodes<'a>(
     nodes
 }
 
-/// The pods behind each claimed address, over all its holders.
+/// The pods behind each claimed address, over all Services that share it.
 pub fn pods_of<'a>(cluster: &ClusterState, slices: impl Iterator<Item = &'a SliceInfo>) -> Pods {
     let mut slices = Vec::from_iter(slices);
     // Sorting lets a binary search find each Service's slices.

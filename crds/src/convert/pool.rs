@@ -100,7 +100,7 @@ impl AddressPool {
             .with_layer2_selectors(self.spec.layer2_selectors())
     }
 
-    /// Whether the pool follows a prefix, and which.
+    /// Which IPv6 prefix the pool uses: the router's with `followPrefix`, or else the one written in the spec.
     pub fn prefix_mode(&self) -> PrefixMode {
         match self.prefix() {
             Some(prefix) => PrefixMode::Following(prefix),

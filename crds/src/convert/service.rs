@@ -122,6 +122,7 @@ impl Classes {
             labels: meta.labels.clone().unwrap_or_default(),
             ports: spec.ports.iter().flatten().filter_map(service_port).collect(),
             traffic_policy,
+            // The pod selector matters only for deciding whether Services with policy Local can share an address.
             selector: match (traffic_policy, sharing_key) {
                 (TrafficPolicy::Local, Some(_)) => spec.selector.clone().unwrap_or_default(),
                 (TrafficPolicy::Cluster, _) | (TrafficPolicy::Local, None) => Labels::new(),
@@ -211,6 +212,7 @@ fn ingress(entry: &LoadBalancerIngress) -> Ingress {
     let is_canonical = address.map(|address| address.to_string()) == *ip;
     Ingress {
         address,
+        // Whether the entry has exactly the form that the controller writes.
         is_ours: address.is_some()
             && is_canonical
             && hostname.is_none()

@@ -5,6 +5,9 @@
 //!
 //! An *obstacle* is something on a pod's node, such as a firewall or a route, that blocks a client on the direct
 //! path. The traffic then uses a lower [`Step`]: masquerading or kube-proxy.
+//!
+//! For example, a VPN route on n2 diverts the replies to one client. The proxy on n2 lists that client in
+//! [`FamilyDetails::clients`] with the step masquerade, and the other proxies read the entry from n2's Lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -38,7 +41,7 @@ const MAX_GATEWAYS: usize = 4;
 const MAX_RETAINED: usize = 64;
 
 /// What a proxy publishes beside its [`Report`](super::Report). A proxy that publishes no details is too old to
-/// answer path probes.
+/// answer the probes with which proxies test the path between their nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -76,9 +79,11 @@ pub struct FamilyDetails {
     /// obstacle are listed.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub clients: BTreeMap<String, Clients>,
-    /// Whether the proxy keeps flow tables, and acts on its peers' [`Self::clients`]. False for older proxies.
+    /// Whether the proxy keeps flow tables, which map each connection to the node that serves it, and acts on its
+    /// peers' [`Self::clients`]. False for older proxies.
     pub has_flow_tables: bool,
-    /// Whether the rules leave the speakers' address checks to kube-proxy.
+    /// Whether the proxy's nftables rules leave the speakers' test connections to kube-proxy. False for older
+    /// proxies.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub skips_checks: bool,
     /// The VIPs and ports for which this node still tracks flows, although it has no endpoint for them. The flag is

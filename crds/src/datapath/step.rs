@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ANNOTATION;
 
-/// How new connections reach their pods. Lower steps compare as greater.
+/// How new connections reach their pods. A worse step compares as greater: `Direct < Masquerade < KubeProxy`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Step {

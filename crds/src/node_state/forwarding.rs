@@ -1,4 +1,7 @@
-//! The node-wide part of a proxy's report. Exceptions for single Services stay in their conditions.
+//! How a node forwards connections: direct, masqueraded or through kube-proxy.
+//!
+//! `ferrolb-proxy` reports this path, which it calls a step, in its Lease. The speaker copies the node-wide part to
+//! the NodeState. Exceptions for single Services appear only in their conditions.
 
 use ferrolb_core::net::address::Family;
 use ferrolb_core::reason::Reason;
@@ -35,6 +38,7 @@ impl Forwarding {
             return Vec::new();
         };
         let details = Details::from_lease(lease).unwrap_or_default();
+        // `all` is set if the proxy has moved the whole node off the direct path.
         let path = |family| match (report.family(family), &details.family(family).all) {
             (FamilyReport::Unavailable(fallback), _) => {
                 // The reason code is the variant's tag in JSON.

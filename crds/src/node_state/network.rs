@@ -73,6 +73,7 @@ pub struct NetworkInterface {
 impl Network {
     /// Describes a node's links. `patterns` has the `interfaces` of each advertisement of every pool.
     pub fn new(links: Links<'_>, node: &NodeInfo, patterns: &BTreeSet<&[String]>) -> Self {
+        // Keep the pattern lists that select interfaces by name, as opposed to only excluding some.
         let named: Vec<_> = patterns.iter().filter(|patterns| chooses(patterns)).collect();
         let is_relevant = |link: &&Interface| {
             let has_subnet = || subnets(&link.addresses, node).any(|subnet| !is_link_local(subnet.addr()));
@@ -80,6 +81,8 @@ impl Network {
             if !link.default_routes.is_empty() {
                 return true;
             }
+            // Without patterns, container and tunnel interfaces are ruled out, unless they have the node's
+            // InternalIP.
             let is_selectable_by_default = admits(&[]) && has_subnet();
             is_selectable_by_default || named.iter().any(|patterns| admits(patterns))
         };
@@ -108,7 +111,8 @@ impl Network {
                     .collect(),
             });
         }
-        // Link-local subnets are omitted, because each deleted pod's link has one and is down for a moment.
+        // `away` has the subnets of the links that are down. Link-local ones are omitted, because each deleted pod's
+        // link has one and is down for a moment.
         let down: BTreeSet<IpNet> = subnets(links.away, node)
             .filter(|subnet| !is_link_local(subnet.addr()))
             .collect();

@@ -36,6 +36,7 @@ pub(super) fn next(
         Ok(prefixes) => advertised.extend(prefixes.iter().map(ToString::to_string)),
         Err(problem) => status.problem = Some(problem),
     }
+    // Without an agreed prefix, the pool stays where it is and only reports the problem.
     let Some(best) = best_prefix(&status, &advertised).cloned() else {
         let hold = if stored.is_some() {
             HOLD
@@ -52,20 +53,22 @@ pub(super) fn next(
              10 minutes, the pool moves to {best}."
         ));
     }
-    // The pool is slow to leave a prefix that still works, because speakers before 0.7.0 can report a deprecated
-    // prefix as current for seconds.
+    // If the current prefix is still advertised, no change is urgent. Waiting is also safer: speakers before 0.7.0
+    // can report a deprecated prefix as valid for some seconds, which would move the pool back to it.
     let is_current_advertised = status
         .current
         .as_ref()
         .is_some_and(|current| advertised.contains(current));
     let needs_long_hold = is_current_advertised || is_fallback;
     if needs_long_hold && status.problem != stored_problem {
-        // Report or clear the problem first. A later call proposes the rest of the change.
+        // The user should not wait 10 minutes to see a problem appear or clear, so change only that field now. Once
+        // it is stored, a later call gets past this point and proposes the rest of the change.
         return (status, HOLD);
     }
 
     if status.current.as_ref() != Some(&best) {
         let former = status.current.replace(best.clone());
+        // The pool returns to `previous` whenever it is advertised, so remember only a prefix that has disappeared.
         status.previous = former.filter(|former| !advertised.contains(former));
     }
     advertised.retain(|prefix| *prefix != best);

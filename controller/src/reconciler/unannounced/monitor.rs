@@ -5,6 +5,9 @@
 //! reason `NoSpeaker` to it. Once the watch shows that condition, the monitor mirrors it to the claim's Services.
 //!
 //! A *stored* reason is the one that an object has in the API, and a *wanted* reason is the one that it should have.
+//!
+//! An address is *served* if clients can reach it, by layer 2 or by BGP. [`View::is_served`] returns `None` while the
+//! BGP state is unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -62,6 +65,7 @@ struct Attempt {
     retry_at: Time,
 }
 
+/// The result of one pass over all claims and Services.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) writes: Vec<Write>,
@@ -69,10 +73,17 @@ pub(super) struct Plan {
     pub(super) reasons: Vec<Unannounced>,
 }
 
+/// The kind of object that a [`Write`] patches.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Claim,
+    Service,
+}
+
 /// A status patch.
 #[derive(Debug)]
 pub(super) struct Write {
-    /// A Service, or a claim if it has no namespace.
+    pub(super) kind: Kind,
     pub(super) object: ObjectKey,
     pub(super) patch: Value,
     /// Published if the patch succeeds.
@@ -114,7 +125,8 @@ impl Monitor {
             let Some(cached) = cached else { continue };
             let claim = &cached.claim;
             let stored = view.stored_reason(key);
-            let mut wanted = view.current_reason(claim, stored);
+            // A new reason must last for the timeout, and until then the claim should have no condition.
+            let mut wanted = view.wanted_reason(claim, stored);
             if wanted != stored
                 && let Some(reason) = wanted
             {
@@ -127,6 +139,7 @@ impl Monitor {
                 };
                 wanted = self.after_timeout(claim.spec.address, suspect, now.time);
             }
+            // An address that fails on layer 2 may still be served by BGP. Its Services are then not affected.
             if let Some(reason) = wanted
                 && view.is_served(claim, stored) != Some(true)
             {
@@ -134,7 +147,7 @@ impl Monitor {
                 let holders = claim.spec.holders.iter().map(|holder| &holder.service);
                 services.extend(holders.map(|key| ObjectKey::namespaced(key.namespace(), key.name())));
             }
-            if wanted != stored && self.admit(&plan, key, wanted, now.time) {
+            if wanted != stored && self.try_attempt(&plan, key, wanted, now.time) {
                 plan.writes.push(claim_write(key, cached, wanted, now));
             }
         }
@@ -143,7 +156,7 @@ impl Monitor {
                 && let Some(known) = cache.services.get(key).map(|cached| &cached.known)
                 && known.service.request.eligibility == Eligibility::Eligible
                 && let Some((reason, write)) = service_write(key, &known.service, &view, now)
-                && self.admit(&plan, key, reason, now.time)
+                && self.try_attempt(&plan, key, reason, now.time)
             {
                 plan.writes.push(write);
             }
@@ -165,9 +178,10 @@ impl Monitor {
         self.suspects.insert(address, suspect);
         let Suspect { reason, since } = suspect;
         let due = match reason {
-            // Conflict probes are rate limited: speakers that are working through a queue are not missing.
+            // Speakers probe each new address for conflicts at a limited rate, so many new claims form a queue. Each
+            // claim that they finish shows that they are running, and restarts the timeout of the others.
             Unannounced::NoSpeaker => since.max(self.speaker_progress_at) + self.timeout,
-            // The readiness probe has already taken several seconds to fail.
+            // Half the timeout is enough, because the speakers' readiness probes took several seconds to fail.
             Unannounced::NoSpeakerReady => since + self.timeout / 2,
             _ => since + self.timeout,
         };
@@ -175,7 +189,13 @@ impl Monitor {
     }
 
     /// Whether a write may be sent now. If so, it counts as attempted.
-    fn admit(&mut self, plan: &Plan, object: &ObjectKey, reason: Option<Unannounced>, now: Time) -> bool {
+    fn try_attempt(
+        &mut self,
+        plan: &Plan,
+        object: &ObjectKey,
+        reason: Option<Unannounced>,
+        now: Time,
+    ) -> bool {
         let last = self.attempts.get(object).filter(|last| last.reason == reason);
         if plan.writes.len() >= BATCH || last.is_some_and(|last| now < last.retry_at) {
             return false;
@@ -202,6 +222,7 @@ fn claim_write(key: &ObjectKey, cached: &CachedClaim, reason: Option<Unannounced
         conditions.push(condition(ANNOUNCED, reason, message(claim, reason), now));
     }
     Write {
+        kind: Kind::Claim,
         object: key.clone(),
         patch: patch(&claim.resource_version, &json!(conditions)),
         event: None,
@@ -210,8 +231,9 @@ fn claim_write(key: &ObjectKey, cached: &CachedClaim, reason: Option<Unannounced
 
 /// The write that mirrors the claims' conditions to a Service, if one is needed, with the reason that it sets.
 ///
-/// Only stored conditions count, so a lagging watch cannot cause an alarm. Their text is not copied: that would let one
-/// compromised node write into every namespace.
+/// Only a condition that is stored on a claim is mirrored. If the watch lags, the write to the claim fails on its
+/// resource version, so the false alarm never reaches the Service. The message is rebuilt from the reason: speakers
+/// can write a claim's message, and copying it would let one compromised node write into every namespace.
 fn service_write(
     key: &ObjectKey,
     service: &Service,
@@ -231,12 +253,13 @@ fn service_write(
     // The claims that clients cannot reach, and whose stored reason still applies.
     let failures = claims.iter().filter_map(|&(claim, stored)| {
         let applies =
-            view.current_reason(claim, stored) == stored && view.is_served(claim, stored) == Some(false);
+            view.wanted_reason(claim, stored) == stored && view.is_served(claim, stored) == Some(false);
         if !applies {
             return None;
         }
         stored.map(|reason| (claim, reason))
     });
+    // A condition has one reason. `Unannounced` declares its variants in order of precedence.
     let reason = failures.clone().map(|(_, reason)| reason).min();
     let stored = view.cache.services.get(key)?.announced.as_deref();
     let event = |code: &str, message: &str| KubernetesEvent {
@@ -265,7 +288,8 @@ fn service_write(
             is_new.then(|| event(&wanted.reason, &wanted.message)),
         )
     } else {
-        // An unserved claim may have lost one reason and not yet got the next. The Service has not recovered then.
+        // When a claim's cause changes, it has no condition until the new reason has lasted for the timeout. The
+        // Service keeps its condition during that gap, so that no false recovery is reported.
         let is_still_unserved = claims
             .iter()
             .any(|&(claim, reason)| !claim.has_owner && view.is_served(claim, reason) == Some(false));
@@ -280,6 +304,7 @@ fn service_write(
     Some((
         reason,
         Write {
+            kind: Kind::Service,
             object: key.clone(),
             patch,
             event,

@@ -2,6 +2,10 @@
 //!
 //! The rules are in [`ferrolb_core::serving`]; this module collects their inputs. The `stored` arguments are the
 //! reason of the `Announced` condition that the claim has now.
+//!
+//! For example, a claim's pool has no layer 2 advertisement, but a BGPAdvertisement selects it. The address is
+//! *served* while any working speaker has a session that carries this advertisement. Otherwise its [`Coverage`], or
+//! BGP state, is `Down`, and the claim should have the reason `NoBGPSession`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -47,7 +51,7 @@ impl<'a> View<'a> {
                 IpAddr::V4(Ipv4Addr::UNSPECIFIED),
                 IpAddr::V6(Ipv6Addr::UNSPECIFIED),
             ] {
-                for name in cache.bgp.selective().map(Some).chain([None]) {
+                for name in cache.bgp.names_with_service_selectors().map(Some).chain([None]) {
                     let applies = |advertisement: &Advertisement| {
                         let is_in_scope = match name {
                             Some(name) => advertisement.name == name,
@@ -90,6 +94,7 @@ impl<'a> View<'a> {
 
     /// The current state of a claim's address. `None` if no Service should be reachable there.
     fn verdict(&self, claim: &Claim, stored: Option<Unannounced>) -> Option<Verdict> {
+        // The address is allocated to no Service, or is being released or quarantined.
         if claim.is_vacant() || claim.spec.state.is_some_and(|state| state != ClaimState::Held) {
             return None;
         }
@@ -102,6 +107,7 @@ impl<'a> View<'a> {
             .pool
             .as_ref()
             .is_some_and(|pool| self.external.contains(pool.as_str()));
+        // Whether a host outside the cluster already had the address.
         address.is_in_use = claim.is_in_use_elsewhere();
         address.reported = stored;
         // The controller does not watch endpoints, so it cannot judge single nodes. One imaginary node stands for
@@ -114,6 +120,7 @@ impl<'a> View<'a> {
             Coverage::Uncovered | Coverage::Down => Some(false),
         };
         // Any live speaker removes a dead owner from the claim, so the owner is stale only if all speakers are down.
+        // While the state of the speakers is unknown, keep the conclusion that the claim already has.
         let was_down = stored == Some(Unannounced::NoSpeakerReady);
         let is_stale = claim.has_owner && self.cache.speakers_down.unwrap_or(was_down);
         node.outage = is_stale.then_some(Reason::SpeakerDown);
@@ -131,7 +138,7 @@ impl<'a> View<'a> {
     }
 
     /// The reason that the claim's condition should have.
-    pub(super) fn current_reason(&self, claim: &Claim, stored: Option<Unannounced>) -> Option<Unannounced> {
+    pub(super) fn wanted_reason(&self, claim: &Claim, stored: Option<Unannounced>) -> Option<Unannounced> {
         self.verdict(claim, stored)?.reason
     }
 
@@ -152,6 +159,8 @@ impl<'a> View<'a> {
     /// The best coverage among the advertisements that select the claim's Services, and those that apply to all.
     fn coverage(&self, claim: &Claim) -> Coverage {
         let pool = claim.spec.pool.as_ref().map_or("", |pool| pool.as_str());
+        // The claim lists, for each of its Services, the advertisements that select that Service. `bgp_name` gives
+        // `None` for a layer 2 entry, which only repeats the scope that applies to all Services.
         let listed = claim
             .spec
             .holders

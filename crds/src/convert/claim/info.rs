@@ -1,4 +1,6 @@
 //! Reduces an AddressClaim to the fields that a speaker needs.
+//!
+//! A claim's *holders* are the Services that its address is allocated to.
 
 use std::net::IpAddr;
 
@@ -23,6 +25,8 @@ pub fn claim_info(claim: &AddressClaim) -> Option<(IpAddr, ClaimInfo)> {
         Some(ClaimState::Held) | None => !claim.spec.holders.is_empty(),
         Some(ClaimState::Releasing | ClaimState::Quarantined) => false,
     };
+    // The address has lost its Services, and a host outside the cluster is using it. A claim without a state is only
+    // a user's reservation.
     let is_conflicted = claim.spec.state.is_some()
         && claim.spec.holders.is_empty()
         && status
@@ -51,7 +55,7 @@ fn move_to(claim: &AddressClaim) -> Option<NodeName> {
     (!node.is_empty()).then(|| node.into())
 }
 
-/// `status.epoch`, or 0 if the address has never had an owner.
+/// `status.epoch`, which increases with each change of owner, or 0 if the address has never had an owner.
 pub fn status_epoch(claim: &AddressClaim) -> u64 {
     let epoch = claim.status.as_ref().and_then(|status| status.epoch);
     epoch.and_then(|epoch| u64::try_from(epoch).ok()).unwrap_or(0)

@@ -1,7 +1,7 @@
 //! Best-effort parsing of malformed claims.
 //!
-//! The name alone identifies the address. Listed holders and reservations are preserved. The controller owns
-//! all other spec fields and rewrites them.
+//! The name alone identifies the address. Reservations and holders (the Services that have the address) are
+//! preserved. The controller owns all other spec fields and rewrites them.
 
 use ferrolb_core::net::address::parse_claim_name;
 use ferrolb_core::net::subnet;

@@ -45,8 +45,9 @@ pub fn conflict(status: &AddressClaimStatus) -> Option<Condition> {
     condition::find(&status.conditions, CONFLICT).filter(|condition| condition.status)
 }
 
-/// The kind of conflict that a condition reports. An unknown reason, as from a newer speaker, counts as
-/// `ForeignHost`, so that the address is still announced.
+/// The kind of conflict that a condition reports. `InUse` means that another host had the address before its first
+/// use, so it is not announced. With `ForeignHost`, the other host appeared later, and the address stays announced.
+/// An unknown reason, as from a newer speaker, counts as `ForeignHost`.
 pub(super) fn kind(conflict: &Condition) -> core::Conflict {
     if conflict.reason == core::Conflict::InUse.as_str() {
         core::Conflict::InUse

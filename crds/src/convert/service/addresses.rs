@@ -3,6 +3,9 @@
 //! A Service may have been assigned its address by a release that ignored the annotations of Cilium
 //! and kube-vip. Those annotations therefore apply only where they cannot move an address: they make the *initial*
 //! request. The *primary* request comes from the field and from FerroLB's or MetalLB's annotation.
+//!
+//! For example, a new Service with `kube-vip.io/loadbalancerIPs: 10.0.0.5` requests that address. If the Service
+//! already has 10.0.0.9, it keeps that one and gets a warning.
 
 use std::net::IpAddr;
 
@@ -30,11 +33,13 @@ pub fn requested_addresses(service: &Service, status: &ServiceStatus) -> (Addres
         return (primary, None);
     }
     let requested = addresses(&initial);
+    // In kube-vip, the address 0.0.0.0 asks for DHCP.
     if requested.iter().any(IpAddr::is_unspecified) {
         let explanation = format!("DHCP is not supported. To choose an address from a pool, use {our_key}");
         return (primary, Some(ignored(explanation)));
     }
-    // kube-vip copies one address of a dual-stack annotation to the field.
+    // A primary request wins, with one exception. kube-vip copies one address of its dual-stack annotation to the
+    // field, so a field that only repeats part of the annotation is not a competing request.
     let extends_field = annotation.is_none() && is_part_of(addresses(&primary), requested);
     if primary != AddressRequest::Any && !extends_field {
         let winner = annotation.map_or("spec.loadBalancerIP", |(key, _)| key);
@@ -44,10 +49,12 @@ pub fn requested_addresses(service: &Service, status: &ServiceStatus) -> (Addres
 
     let assigned: Vec<IpAddr> = status.ingress.iter().filter_map(|entry| entry.address).collect();
     let applies = if assigned.is_empty() {
-        // If another client cleared the ingress list, the claim still holds the address.
+        // An empty ingress list usually means a new Service. But if its condition says that an address is assigned,
+        // another client has cleared the list. The Service still has its claim, and the request could move it.
         !status.says_assigned()
     } else if is_part_of(requested, &assigned) {
-        // Only PreferDualStack allows a request for one of two families.
+        // The Service already has the requested addresses. If it also has one of the other family, only
+        // PreferDualStack allows a request that names just one of the two.
         let policy = spec.and_then(|spec| spec.ip_family_policy.as_deref());
         requested.len() == assigned.len() || policy == Some("PreferDualStack")
     } else {

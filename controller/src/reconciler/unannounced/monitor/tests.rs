@@ -87,7 +87,10 @@ impl Cluster {
             };
             let plan = self.monitor.plan(&self.cache, now);
             self.reasons = plan.reasons;
-            for Write { object, patch, event } in plan.writes {
+            for Write {
+                object, patch, event, ..
+            } in plan.writes
+            {
                 let mut conditions = patch["status"]["conditions"].as_array().unwrap().clone();
                 conditions.retain(|condition| condition["$patch"].is_null());
                 let reasons: Vec<_> = conditions.iter().filter_map(|it| it["reason"].as_str()).collect();
