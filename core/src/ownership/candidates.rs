@@ -7,6 +7,11 @@
 //! A node that loses this comparison of *fitness* is no candidate, and hands over the VIPs that it owns. The remaining
 //! candidates are ordered by their [priority](Candidates::priority). A "ready peer" is a speaker that has finished its
 //! startup, whereas "Ready" is the condition of a Kubernetes Node.
+//!
+//! For example, n1, n2 and n3 are eligible, and n3's kube-proxy is unhealthy. The candidates are n1 and n2. If their
+//! proxies fail too, all three are equally fit, and are all candidates.
+//!
+//! A peer's interfaces, proxy health and startup stage come from its gossiped *profile*.
 
 use std::net::IpAddr;
 
@@ -40,6 +45,7 @@ pub(crate) struct Candidates<'a> {
     view: &'a ClusterView,
     peers: &'a Peers,
     lifecycle: &'a Lifecycle,
+    /// See [`Self::for_owner`].
     is_owner: bool,
 }
 
@@ -50,14 +56,14 @@ struct Fitness {
     is_on_link: bool,
     /// The node has not found that it is cut off from the VIP's network.
     is_connected: bool,
-    /// The address check has not failed through the node.
+    /// The address check, in which a peer resolves the VIP and connects to it, has not failed through the node.
     passes_check: bool,
     is_proxy_healthy: bool,
     /// The node does not lack a default route that its peers have. Without one, it still serves the LAN.
     is_routed: bool,
 }
 
-/// What an eligible node lacks and a peer has. The released [`Withheld`] cannot grow, and merges some of these.
+/// What an eligible node lacks and a peer has.
 enum Shortfall {
     Network,
     Check,
@@ -84,8 +90,17 @@ impl<'a> Candidates<'a> {
         }
     }
 
-    /// Sets whether this node owns the VIPs in question. An owner ignores recent changes of Node readiness.
-    pub(crate) const fn owning(self, is_owner: bool) -> Self {
+    /// Answers queries about VIPs that this node owns. To avoid needless moves, an owner ignores recent changes of Node
+    /// readiness, and may keep a control plane VIP although a peer is healthier.
+    pub(crate) const fn for_owner(self) -> Self {
+        Self {
+            is_owner: true,
+            ..self
+        }
+    }
+
+    /// [`Self::for_owner`] if this node owns the VIP in question.
+    pub(crate) const fn for_owner_if(self, is_owner: bool) -> Self {
         Self { is_owner, ..self }
     }
 
@@ -101,21 +116,24 @@ impl<'a> Candidates<'a> {
         self.peers.local()
     }
 
-    /// Whether this speaker is recovering from a stall.
+    /// Whether this process has stalled, and has not yet learned which VIPs its peers took meanwhile.
     pub(crate) const fn is_resuming(self) -> bool {
         self.lifecycle.is_resuming()
     }
 
     /// Whether this speaker is exiting. This is unrelated to a drained Node.
-    pub(crate) const fn is_draining(self) -> bool {
+    pub(crate) const fn is_exiting(self) -> bool {
         self.lifecycle.is_exiting()
     }
 
+    /// The rules for whether one node is eligible. An excluded or drained node is eligible only if none of the
+    /// *substitutes*, the speakers that are or just were ready, can own the VIP.
     pub(crate) fn rules(self) -> EligibilityRules<'a, impl Fn(&NodeName) -> bool> {
         EligibilityRules::new(self.cluster_state(), move |node| self.peers.is_live(node))
             .with_substitutes(self.view.substitutes.speakers())
     }
 
+    /// How much the user prefers a node, by a requested move or by `preferredNodes`.
     pub(crate) fn preference(self, vip: IpAddr, node: &NodeName) -> Preference {
         self.rules().preference(vip, node)
     }
@@ -159,7 +177,8 @@ impl<'a> Candidates<'a> {
             && self.fittest(vip, &[Stage::Ready]).into_iter().all(is_no_better)
     }
 
-    /// Whether a peer's speaker is ready, but not eligible. A node that is merely NotReady or unfit may be about to recover.
+    /// Whether a peer's speaker is ready, but its node is not eligible, so the VIP should not wait for it. A node that
+    /// is only NotReady or less fit is not ruled out, because it may be about to recover.
     pub(crate) fn is_ruled_out(self, vip: IpAddr, node: &NodeName) -> bool {
         let profile = self
             .peers
@@ -175,6 +194,9 @@ impl<'a> Candidates<'a> {
     /// The interfaces on which this node would announce a VIP, or why it is not a candidate.
     pub(crate) fn local_interfaces(self, vip: IpAddr) -> Result<SmallSet<IfIndex>, Withheld> {
         let interfaces = self.local_eligibility(vip)?;
+        // `Withheld` is a released enum that cannot gain variants, so two shortfalls borrow another's reason. A missing
+        // default route is reported as `NoInterface`. Any failed address check is reported as `ProxyUnhealthy`, even if
+        // ARP failed and the proxy is fine.
         match self.local_shortfall(vip) {
             None => Ok(interfaces),
             Some(Shortfall::Network | Shortfall::DefaultRoute) => Err(Withheld::NoInterface),
@@ -196,7 +218,8 @@ impl<'a> Candidates<'a> {
         if best.passes_check != own.passes_check {
             return Some(Shortfall::Check);
         }
-        // The control plane VIP has its own policy for when an unhealthy owner yields.
+        // Only proxy health and the default route remain, and neither displaces an owner that keeps its control plane
+        // VIP.
         if self.is_owner && self.stance(vip) == Some(Stance::Keep) {
             return None;
         }
@@ -227,7 +250,7 @@ impl<'a> Candidates<'a> {
         nodes
     }
 
-    /// The candidates that are preferred to this node.
+    /// The candidates with a higher [priority](Self::priority) than this node.
     pub(crate) fn preferred(self, vip: IpAddr) -> Vec<&'a NodeName> {
         if !self.may_prefer_peer(vip) {
             return Vec::new();
@@ -257,14 +280,15 @@ impl<'a> Candidates<'a> {
         nodes
     }
 
-    /// This node's own decision about a control plane VIP; `None` for any other VIP.
+    /// This node's policy for a control plane VIP: `Keep` it even if a peer is healthier, `Yield` it to such a peer, or
+    /// `Abstain` from owning it. `None` for a Service's VIP.
     fn stance(self, vip: IpAddr) -> Option<Stance> {
         self.view.stances.get(&vip).copied()
     }
 
     /// The interfaces on which this node may announce a VIP, without any comparison to its peers.
     pub(crate) fn local_eligibility(self, vip: IpAddr) -> Result<SmallSet<IfIndex>, Withheld> {
-        if self.is_draining() {
+        if self.is_exiting() {
             return Err(Withheld::Draining);
         }
         if self.stance(vip) == Some(Stance::Abstain) {
@@ -364,7 +388,7 @@ impl<'a> Candidates<'a> {
         fitter_than: Option<Fitness>,
     ) -> impl Iterator<Item = (&'a NodeName, Fitness)> {
         let rules = self.rules();
-        let host = self.cluster_state().node_with_address(vip);
+        let node_with_vip = self.cluster_state().node_with_address(vip);
         let profiles = self
             .peers
             .profiles()
@@ -378,7 +402,7 @@ impl<'a> Candidates<'a> {
                 is_proxy_healthy: !profile.is_proxy_unhealthy,
                 is_routed: self.is_routed(vip, node),
             };
-            let is_eligible = || match rules.interfaces_given(host, vip, node, links) {
+            let is_eligible = || match rules.interfaces_given(node_with_vip, vip, node, links) {
                 // Each node has its own interface patterns for the control plane VIP, so assume the default ones.
                 Err(Withheld::NoInterface) if self.stance(vip).is_some() => {
                     !allowed_on_node(&[], vip, links, None).is_empty()
@@ -419,6 +443,7 @@ impl<'a> Ranker<'a> {
         let subnets = interfaces
             .chain(&cluster.interfaces)
             .flat_map(|link| &link.addresses);
+        // `away` has the subnets of this node's links that are down.
         let mut subnets: Vec<_> = subnets.chain(&cluster.away).map(IpNet::trunc).collect();
         subnets.sort_unstable();
         subnets.dedup();

@@ -10,6 +10,9 @@
 //!
 //! For example, a printer has the address of a new VIP. It replies to the owner's probe, so the VIP is not announced. If
 //! the printer appears only later, the owner keeps the VIP and *defends* it with a gratuitous ARP, at most every 10 s.
+//!
+//! A *split brain* is two owners that receive no gossip from each other. One of them *yields* the link: it stops
+//! answering there, and keeps probing the winner.
 
 pub(crate) mod checks;
 mod defense;
@@ -59,7 +62,8 @@ pub(crate) struct Context<'a> {
 /// The owner's next step.
 #[derive(Debug)]
 pub(crate) enum Reaction {
-    /// Ask the peers for a digest. Gossip from the competing node worked until now, and may have just been cut.
+    /// Ask the peers for a digest (a summary of their state), to test whether gossip from the competing node still
+    /// arrives.
     RequestDigests,
     /// Announce again, to win back clients and make a competitor yield.
     Announce,
@@ -72,7 +76,7 @@ pub(crate) enum Reaction {
 }
 
 impl Conflicts {
-    /// Starts with a probe if the VIP is new.
+    /// Starts with a probe if the VIP is new. `was_used` is whether gossip has shown it announced under this claim.
     pub(crate) fn new(claim: &ClaimInfo, was_used: bool) -> Self {
         Self {
             probe: Probe::is_needed(claim, was_used).then(Box::default),
@@ -158,6 +162,7 @@ impl Conflicts {
         peers: &Peers,
     ) -> Option<NodeName> {
         if let Some(probe) = &mut self.probe {
+            // A node that has the VIP configured on an interface also conflicts, but probes cannot find it.
             probe.end_round(link, probe::configured_on(vip, cluster, peers));
         }
         let yielded = self.yielded()?;
@@ -219,6 +224,7 @@ impl Conflicts {
 }
 
 impl Context<'_> {
+    /// How long a conflicting host is remembered after its last packet.
     fn host_lifetime(&self) -> Duration {
         checks::host_lifetime(self.known_vips, self.timers.timing())
     }

@@ -1,5 +1,7 @@
 //! Decides when this node takes a VIP, at which epoch, and to which peer it hands one over.
 //!
+//! A VIP's *epoch* grows with every change of owner. Of two nodes that both act as the owner, the higher epoch wins.
+//!
 //! | Module | Question |
 //! |---|---|
 //! | `waits` | Should a VIP wait before it is taken over or handed over? |

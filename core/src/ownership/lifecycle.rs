@@ -1,5 +1,9 @@
 //! Tracks whether this speaker may announce and take VIPs: at startup, after a stall, and at exit.
 //!
+//! A speaker learns the owners from its peers' *records*, which list their VIPs, each with an *epoch* that counts the
+//! changes of owner. A peer's *digest* has the latest version of its records, and so confirms that none is missing. A
+//! speaker that has finished its startup is *synced*, and its peers call it *ready*.
+//!
 //! **Startup.** Nothing is persisted, so a new instance knows neither owners nor epochs. It waits until every live
 //! peer has the cluster state and has sent its records and epochs, for at most 1 s after it finds a ready peer. Without
 //! a ready peer, the whole cluster is starting. It then waits up to 3 s for the speaker of every Ready Node, so that the
@@ -9,6 +13,9 @@
 //! offers, until it has read its backlog and every live peer has confirmed its records, or 1 s has passed.
 //!
 //! **Exit.** The speaker offers all its VIPs in parallel for a bounded time, then sends `Leave`.
+//!
+//! For example, n2 restarts beside the ready n1 and n3. Their records arrive within milliseconds, and n2 is synced. If
+//! n3 is unreachable, n2 is synced 1 s after it found n1.
 
 use super::outbox::Outbox;
 use super::peers::Peers;
@@ -39,8 +46,9 @@ struct Startup {
     warm_deadline: Option<Time>,
     /// Unreadable gossip does not extend the wait after this time.
     extensible_until: Option<Time>,
-    /// `None` until startup has finished. Before this time, peers that are still syncing are expected to finish too.
-    grace_until: Option<Time>,
+    /// One second after the end of startup; `None` until startup has finished. Before this time, peers that are still
+    /// syncing are expected to finish too, and get their share of the VIPs.
+    just_synced_until: Option<Time>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -59,12 +67,12 @@ enum Exit {
 
 impl Lifecycle {
     pub(crate) const fn is_synced(&self) -> bool {
-        self.startup.grace_until.is_some()
+        self.startup.just_synced_until.is_some()
     }
 
     /// Whether startup finished less than 1 s ago.
     pub(crate) fn has_just_synced(&self, now: Time) -> bool {
-        self.startup.grace_until.is_some_and(|until| now < until)
+        self.startup.just_synced_until.is_some_and(|until| now < until)
     }
 
     pub(crate) const fn is_resuming(&self) -> bool {
@@ -122,14 +130,15 @@ impl Lifecycle {
 
     pub(crate) fn finish_startup(&mut self, now: Time, timers: &mut Timers) {
         self.startup = Startup {
-            grace_until: Some(now + timers.timing().sync),
+            just_synced_until: Some(now + timers.timing().sync),
             ..Startup::default()
         };
         timers.set(Timer::Startup, None);
     }
 
-    /// Restarts the cold start wait because of unreadable gossip. This is limited to ten minutes: the senders may be
-    /// waiting for the same reason, or be spoofed.
+    /// Restarts the 3 s wait because gossip from another Node failed to decrypt: that Node may own VIPs that this
+    /// speaker would otherwise take. This is limited to ten minutes, because the senders may be waiting for the same
+    /// reason, or be spoofed.
     pub(crate) fn extend_startup(&mut self, now: Time, timers: &mut Timers) {
         let startup = &mut self.startup;
         let timing = timers.timing();
@@ -189,7 +198,7 @@ impl Lifecycle {
         });
     }
 
-    /// Sends a copy of `Leave` and schedules the next.
+    /// Sends a copy of `Leave` and schedules the next. `table` is the final version of this node's records.
     pub(crate) fn send_leave(&mut self, now: Time, table: Version, timers: &mut Timers, outbox: &mut Outbox) {
         if let Some(Exit::Left { peers, copies_sent }) = &mut self.exit {
             *copies_sent += 1;

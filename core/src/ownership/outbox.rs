@@ -1,4 +1,4 @@
-//! Queues messages and reports for the driver.
+//! Queues messages and reports for the *driver*: the caller of the election, which does the I/O.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -39,7 +39,7 @@ pub enum Effect {
 pub struct Move {
     /// The VIP.
     pub vip: IpAddr,
-    /// The new owner's epoch, or the last epoch if there is no new owner.
+    /// The new owner's epoch, or the last epoch if there is no new owner. It grows with every change of owner.
     pub epoch: Epoch,
     /// Why the VIP moved.
     pub reason: MoveReason,

@@ -5,6 +5,13 @@
 //!
 //! A peer's *profile* has its stage and interfaces, and its *records* say which VIPs it owns. A *digest* is a periodic
 //! message with the latest versions of both, from which this node learns whether its copy is complete.
+//!
+//! *Membership* is the SWIM failure detector. A [`Boot`] identifies one instance of a speaker, and grows with each
+//! restart.
+//!
+//! For example, a digest arrives from the unknown n2, and mentions version 8 of its table of records. n2 is now live,
+//! and is *synced* once the records up to version 8 have arrived. If membership does not report n2 up, and nothing more
+//! arrives for 850 ms, n2 is down and its records are dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -180,6 +187,7 @@ impl Peers {
     pub(crate) fn record(&self, node: &NodeName, vip: IpAddr) -> Option<Record> {
         let peer = self.get(node)?;
         let entry = peer.published.records.get(vip)?;
+        // `standing` is the entry's state. Only an owner's has a slot: its position in the takeover order.
         let slot = entry.standing.slot()?;
         Some(Record {
             epoch: entry.epoch,
@@ -211,7 +219,8 @@ impl Peers {
         self.live().all(|(_, peer)| peer.sent_digest_after(since))
     }
 
-    /// How long a digest stays current: until more than two later ones should have arrived.
+    /// How long a peer's digest counts as recent: a little over two of the intervals at which it sends this node one.
+    /// In a large cluster, the peer needs several rounds to reach every node.
     pub(crate) fn digest_lifetime(&self) -> Duration {
         let rounds = self.live().count().div_ceil(DIGEST_FANOUT).max(1);
         self.timeout * u32::try_from(rounds).unwrap_or(u32::MAX)
@@ -268,6 +277,7 @@ impl Peers {
         Some(Liveness::Failed(peer.disconnect(Presence::Down)))
     }
 
+    /// Handles a peer's `Leave` message. `table` is the final version of its records.
     pub(crate) fn mark_left(&mut self, now: Time, node: &NodeName, table: Version) -> Option<Liveness> {
         let peer = self.get_mut(node)?;
         let records = peer.disconnect(Presence::Left(now));

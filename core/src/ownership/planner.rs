@@ -1,6 +1,11 @@
-//! Maintains the [`Plan`] for the announcer, and tracks which VIPs are in demand so that they are announced first.
+//! Maintains the [`Plan`]: the VIPs that this node's ARP and NDP responder answers for or probes, and on which
+//! interfaces.
 //!
-//! Only the owner sees clients resolve a VIP, so owners report demand to their peers once a minute.
+//! For example, this node takes a VIP. The plan gains an announcement with a new *burst* ID, which makes the responder
+//! send gratuitous ARP packets. When the VIP later moves to a peer, the plan lists it as *silenced*, with the reason.
+//!
+//! Bursts are rate limited, so the VIPs that are *in demand* go first: those that a client resolved in the last hour.
+//! Only the owner sees those requests, so owners report demand to their peers once a minute.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -32,6 +37,7 @@ const DEMAND_MESSAGES: usize = 4;
 pub(crate) struct Planner {
     /// Shared with the driver and copied on write.
     plan: Arc<Plan>,
+    /// Grows with every change of the plan.
     revision: u64,
     /// The number of announcement bursts requested so far, which gives each a unique ID.
     bursts: u64,
@@ -55,7 +61,7 @@ impl Planner {
     }
 
     /// Requests a new burst of announcements. It reaches the plan with the next [`Self::update`].
-    pub(crate) fn announce(&mut self, vip: IpAddr, owned: &mut Owned) {
+    pub(crate) fn request_burst(&mut self, vip: IpAddr, owned: &mut Owned) {
         self.bursts += 1;
         owned.trigger.burst = self.bursts;
         owned.trigger.is_in_demand = self.is_in_demand(vip);
@@ -71,7 +77,9 @@ impl Planner {
     ) {
         let silenced = self.plan.silenced.get(&vip);
         let was_announced = silenced.is_some() || self.plan.announcements.contains_key(&vip);
+        // A VIP that a peer took during a stall stays out of the plan afterwards, but needs a new reason.
         let is_reason_stale = silenced == Some(&Withheld::NotSynced) && !candidates.is_resuming();
+        // After this process has stalled or this node was cut off, a peer may be the real owner.
         let must_be_silent = candidates.is_resuming() || isolation.is_withheld(vip);
         let owned = if must_be_silent { None } else { vips.owned(vip) };
         let has_changed = self.update_entries(vip, owned);
@@ -96,7 +104,7 @@ impl Planner {
         if !candidates.knows_owners() || isolation.is_withheld(vip) {
             return Some(Withheld::NotSynced);
         }
-        if let Err(withheld) = candidates.owning(vips.is_owned(vip)).local_interfaces(vip) {
+        if let Err(withheld) = candidates.for_owner_if(vips.is_owned(vip)).local_interfaces(vip) {
             return Some(withheld);
         }
         if let Some(owned) = vips.owned(vip) {
@@ -106,13 +114,15 @@ impl Planner {
                     None => Some(Withheld::Probing),
                 };
             }
-            if owned.is_suppressed() {
+            // A second owner, which gossip does not reach, answers in this node's place.
+            if owned.has_yielded_all_links() {
                 return Some(Withheld::OwnerUnheard);
             }
         }
         if vips.history(vip).and_then(History::owner).is_some() {
             return Some(Withheld::OtherOwner);
         }
+        // The last owner saw the claim deleted, and this node's watch has not caught up.
         if vips.is_deleted(vip, claim) {
             return Some(Withheld::ViewOutdated);
         }

@@ -2,10 +2,15 @@
 //! level-triggered: it looks at the VIP's current situation rather than at the input that changed it. The rules are in
 //! `election` and `conflict`, and `transitions` carries out the result.
 //!
+//! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest epoch
+//! wins. An *orphan* is an unowned VIP that is not waiting for its former owner. Its candidates each have a *turn* to
+//! take it, 50 ms apart. In a handover, the owner *offers* the VIP to a *target*. After a *stall* of its process, a
+//! speaker is *resuming* until it knows the current owners again.
+//!
 //! | Situation | Action |
 //! |---|---|
-//! | Owned here, and a peer has a greater record | Yield at once |
-//! | Owned here, and a peer has a lesser record | Send it this node's record and announce again |
+//! | Owned here, and a peer's record wins | Give the VIP up at once |
+//! | Owned here, and a peer's record loses | Send it this node's record and announce again |
 //! | Owned here below the highest known epoch | Raise the epoch |
 //! | Owned here, but this node is not a candidate or not the preferred one | Hand over |
 //! | Owned here without a claim, or no target accepts a necessary move | Release |
@@ -13,6 +18,10 @@
 //! | Owned by a live peer | None: ownership is sticky |
 //! | No live owner, and `election::waits` expects the last one back | None until the wait ends |
 //! | No live owner | Take over in rank order |
+//!
+//! For example, n1 fails, which makes its VIP dirty. The VIP has no winning record and no reason to wait, so it becomes
+//! an orphan. Once no VIP is dirty, the orphans are ranked. This node comes first, and takes the VIP. That makes it
+//! dirty again, and the second pass stores this node as the owner.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -22,7 +31,7 @@ use super::Ownership;
 use super::candidates::Candidates;
 use super::conflict::{Conflicts, Context, Reaction};
 use super::election::handover::{self, Answer, Recovery};
-use super::election::isolation::Previous;
+use super::election::isolation::PreviousOwnership;
 use super::election::waits::owned::{OptionalMove, update_hold_down};
 use super::election::{epochs, takeover};
 use super::timers::Timer;
@@ -40,6 +49,7 @@ const BATCH: usize = 1_000;
 impl Ownership {
     /// Reconciles dirty VIPs and publishes the result. After a full batch, the rest waits for the next timeout.
     pub(super) fn reconcile(&mut self, now: Time) {
+        // A long gap since the last call means that pod changes arriving now may be old.
         self.cluster.pods.advance(now);
         self.finish_syncing(now);
         let mut budget = BATCH;
@@ -84,6 +94,7 @@ impl Ownership {
         if let Some(winner) = &winner
             && winner.epoch < self.vips.highest_epoch(vip)
         {
+            // An earlier owner had a higher epoch, so the current one must be told to raise its own.
             self.epoch_sync.note_lagging(now, vip, &mut self.timers);
         }
         let claim = self.cluster.state().claims.get(&vip).map(Arc::as_ref);
@@ -123,6 +134,7 @@ impl Ownership {
         }
         if self.vips.orphan(vip).is_none() {
             takeover::mark_orphan(now, vip, &mut self.vips, candidates, &mut self.timers);
+            // The former owner may have a successor already. Ask the peers for the latest versions of their records.
             if takeover::may_lack_record(vip, &self.vips) {
                 self.replicator.request_digests(now);
             }
@@ -131,7 +143,8 @@ impl Ownership {
         self.takeovers.enqueue(now, vip, turn_at, &mut self.timers);
     }
 
-    /// Forgets that a claim was deleted, if this node's working watches have kept showing it for minutes.
+    /// Drops a *tombstone*, an owner's report that the claim was deleted, if this node's working watches have kept
+    /// showing the claim for minutes.
     fn expire_tombstone(&mut self, now: Time, vip: IpAddr) {
         let claim = self.cluster.state().claims.get(&vip).map(Arc::as_ref);
         let watched = if self.follows_api() { claim } else { None };
@@ -151,7 +164,8 @@ impl Ownership {
             self.transitions().release(vip, MoveReason::Gone);
             return;
         };
-        if self.transfer.source().is_none() {
+        // If the claim is deleted, this version is gossiped as its last. It must come from this node's own watch.
+        if !self.transfer.uses_snapshot() {
             owned.claim_version = claim.version;
         }
         let has_offer_failed = owned
@@ -160,8 +174,8 @@ impl Ownership {
         if owned.conflicts.is_contested() {
             self.update_conflicts(now, vip, Conflicts::review);
         }
-        self.transitions().refute_lesser_records(vip);
-        // After a stall, the target's answer may be in the backlog.
+        self.transitions().refute_losing_records(vip);
+        // After a stall, the target's acceptance may be among the messages that have not been read yet.
         if has_offer_failed && !self.lifecycle.is_resuming() {
             self.fail_offer(now, vip);
         }
@@ -182,12 +196,13 @@ impl Ownership {
         let Some(epoch) = epochs::poll_raise(now, vip, owned, history, candidates, &mut self.timers) else {
             return;
         };
-        // The raise voids a pending offer.
+        // A pending offer has a lower or equal epoch, so the raise cancels it. Delay the next one as after a refusal.
         handover::back_off(now, owned, self.timers.timing());
-        let previous = Previous {
+        let previous = PreviousOwnership {
             epoch: owned.term.epoch,
             was_own: true,
         };
+        // If this node turns out to be cut off from its peers, it returns to the previous epoch.
         self.isolation.note_raise(vip, previous);
         self.transitions()
             .raise_epoch(vip, epoch, MoveReason::FloorRaised);
@@ -195,7 +210,7 @@ impl Ownership {
 
     /// Updates an owned VIP's interfaces, queues a handover if it should move, and ends a successful probe.
     fn review_candidacy(&mut self, now: Time, vip: IpAddr) {
-        let candidates = Candidates::new(&self.cluster, &self.peers, &self.lifecycle).owning(true);
+        let candidates = Candidates::new(&self.cluster, &self.peers, &self.lifecycle).for_owner();
         let cluster = candidates.cluster_state();
         let Some((owned, history)) = self.vips.owned_with_history(vip) else {
             return;
@@ -206,6 +221,7 @@ impl Ownership {
         let interfaces = match candidates.local_interfaces(vip) {
             Ok(interfaces) => interfaces,
             Err(cause) => {
+                // This node is no longer a candidate, so the VIP must move.
                 self.handovers.evacuate(vip, owned, cause, cluster);
                 return;
             }
@@ -216,6 +232,8 @@ impl Ownership {
             return;
         };
 
+        // This node may keep the VIP. If a peer ranks higher, the VIP moves once its wait, such as flap damping, is
+        // over.
         let wanted = OptionalMove::find(now, vip, owned, candidates);
         update_hold_down(now, owned, claim, wanted.as_ref());
         let mut due = None;
@@ -229,7 +247,7 @@ impl Ownership {
         self.handovers.set_wanted(vip, owned, due);
 
         if owned.conflicts.try_finish_probe(claim, &owned.interfaces) {
-            self.planner.announce(vip, owned);
+            self.planner.request_burst(vip, owned);
             self.transitions().publish_owned(vip);
         }
     }
@@ -250,7 +268,8 @@ impl Ownership {
         let candidates = Candidates::new(&self.cluster, &self.peers, &self.lifecycle);
         self.takeovers
             .rank(now, &mut self.vips, candidates, &mut self.timers);
-        // VIPs are announced in the order taken, and the first may use up the rate limit for a second.
+        // Gratuitous ARP is rate limited and sent in the order taken, so VIPs that clients have recently resolved go
+        // first.
         let due = self.takeovers.due().iter();
         let (in_demand, idle): (Vec<IpAddr>, Vec<_>) = due.partition(|vip| self.planner.is_in_demand(**vip));
         for vip in in_demand.into_iter().chain(idle) {
@@ -279,6 +298,7 @@ impl Ownership {
             return;
         };
         let previous = takeover::previous_ownership(vip, claim, &self.vips, &self.peers);
+        // If this node turns out to be cut off from its peers, it returns to the previous epoch.
         self.isolation.note_raise(vip, previous);
         if self.transitions().take(now, vip, term).is_ok() {
             self.takeovers.note_taken(now, vip);
@@ -294,7 +314,7 @@ impl Ownership {
         }
         let mut load = self.handovers.expected_load(&self.vips, &self.peers);
         for (vip, reason) in queued {
-            let candidates = Candidates::new(&self.cluster, &self.peers, &self.lifecycle).owning(true);
+            let candidates = Candidates::new(&self.cluster, &self.peers, &self.lifecycle).for_owner();
             if let Some(owned) = self.vips.owned_mut(vip)
                 && let Some(target) = handover::choose_target(now, vip, reason, owned, &load, candidates)
             {
@@ -325,6 +345,7 @@ impl Ownership {
                 Answer::AcceptIfCandidate => {
                     let term = Term {
                         epoch,
+                        // The target of an offer counts as the first in the takeover order.
                         slot: 0,
                         reason,
                         from: Some(from.clone()),
@@ -350,6 +371,7 @@ impl Ownership {
         }
     }
 
+    /// Ends an offer that was refused or has expired. Raising the epoch above the offer's makes a late acceptance lose.
     fn fail_offer(&mut self, now: Time, vip: IpAddr) {
         let Some(owned) = self.vips.owned_mut(vip) else {
             return;

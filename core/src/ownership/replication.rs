@@ -1,15 +1,17 @@
 //! Replicates this node's profile and records to its peers, and requests what is missing of theirs.
 //!
+//! The *profile* has a speaker's startup stage and interfaces. The *table* has its *records*: one for each VIP that it
+//! owns or has given up. Both are versioned. A *digest* lists the sender's own versions, and those that it has received
+//! from the recipient.
+//!
 //! A change is pushed to every live peer at once, and retransmitted every 15 ms until a digest acknowledges it. The
 //! latest acknowledgment counts even if it is lower than an earlier one: the peer has then lost state.
 //!
 //! Periodic digests repair what the pushes missed, so one every 400 ms is enough between peers that are in sync. Any
 //! other peer is asked for a digest every 80 ms and replies at once.
 //!
-//! The *profile* has a speaker's stage and interfaces, and the *table* has its records. Both are versioned. A *digest*
-//! lists the sender's own versions, and those that it has received from the recipient. For example, n1 takes a VIP and
-//! pushes table version 8, but all copies are lost. n1's next digest mentions version 8, n2 replies `Have` with version
-//! 7, and n1 sends the change again.
+//! For example, n1 takes a VIP and pushes table version 8, but all copies are lost. n1's next digest mentions version
+//! 8, n2 replies `Have` with version 7, and n1 sends the change again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -36,7 +38,7 @@ const MAX_RESENDS: u32 = 20;
 /// This node's published state, and how much of it each live peer has.
 #[derive(Clone, Debug)]
 pub(crate) struct Replicator {
-    source: Source,
+    published: Published,
     /// The profile and table versions last pushed to all peers.
     flushed: (Version, Version),
     /// Exactly one session per live peer, so this map can be zipped with [`Peers::live`].
@@ -51,7 +53,8 @@ pub(crate) struct Replicator {
 
 /// The state that this node publishes.
 #[derive(Clone, Debug)]
-struct Source {
+struct Published {
+    /// Identifies this run of the speaker. Versions start over with each run.
     boot: Boot,
     profile: Profile,
     table: Table,
@@ -90,15 +93,15 @@ impl Replicator {
             is_proxy_unhealthy: false,
             interfaces: Vec::new(),
         };
-        let source = Source {
+        let published = Published {
             boot,
             profile,
             table: Table::default(),
             resend: timing.resend,
         };
         Self {
-            flushed: source.versions(),
-            source,
+            flushed: published.versions(),
+            published,
             sessions: BTreeMap::new(),
             digest_cursor: None,
             digests_wanted_after: Time::ZERO,
@@ -108,31 +111,31 @@ impl Replicator {
 
     #[cfg(test)]
     pub(crate) const fn boot(&self) -> Boot {
-        self.source.boot
+        self.published.boot
     }
 
     pub(crate) const fn profile(&self) -> &Profile {
-        &self.source.profile
+        &self.published.profile
     }
 
     pub(crate) const fn table(&self) -> &Table {
-        &self.source.table
+        &self.published.table
     }
 
     /// Gives the profile the next version if it differs from the current one.
     pub(crate) fn set_profile(&mut self, profile: Profile) {
-        if profile != self.source.profile {
-            let version = self.source.profile.version.next();
-            self.source.profile = Profile { version, ..profile };
+        if profile != self.published.profile {
+            let version = self.published.profile.version.next();
+            self.published.profile = Profile { version, ..profile };
         }
     }
 
     pub(crate) fn set_record(&mut self, vip: IpAddr, epoch: Epoch, state: RecordState) {
-        self.source.table.set(vip, epoch, state);
+        self.published.table.set(vip, epoch, state);
     }
 
     pub(crate) fn forget_record(&mut self, vip: IpAddr) {
-        self.source.table.forget(vip);
+        self.published.table.forget(vip);
     }
 
     /// Starts a session, or restarts it from the acknowledged state.
@@ -142,7 +145,7 @@ impl Replicator {
         session.resends = 0;
         // The peer acknowledges the push with a digest.
         session.asked_at = now;
-        session.push(now, node, &self.source, &mut self.replies, outbox);
+        session.push(now, node, &self.published, &mut self.replies, outbox);
         self.queue_digest(node);
     }
 
@@ -179,30 +182,30 @@ impl Replicator {
     /// Handles the versions that a peer has of this node's state, and sends what it still lacks.
     pub(crate) fn receive_ack(&mut self, now: Time, from: &NodeName, have: Have, outbox: &mut Outbox) {
         // Versions of this node's previous instance say nothing about the current one.
-        if have.boot != self.source.boot {
+        if have.boot != self.published.boot {
             return;
         }
         let Some(session) = self.sessions.get_mut(from) else {
             return;
         };
-        session.acknowledge(have, &self.source);
-        if session.has_acked(&self.source) {
+        session.acknowledge(have, &self.published);
+        if session.has_acked(&self.published) {
             session.resend_at = None;
         } else if session.resend_at.is_some() {
-            session.fill_window(from, &self.source.table, outbox);
+            session.fill_window(from, &self.published.table, outbox);
         } else {
             session.rewind();
-            session.push(now, from, &self.source, &mut self.replies, outbox);
+            session.push(now, from, &self.published, &mut self.replies, outbox);
         }
     }
 
     /// Pushes the changes since the last call to every live peer.
     pub(crate) fn flush(&mut self, now: Time, outbox: &mut Outbox) {
-        if self.flushed != self.source.versions() {
-            self.flushed = self.source.versions();
+        if self.flushed != self.published.versions() {
+            self.flushed = self.published.versions();
             for (node, session) in &mut self.sessions {
                 session.resends = 0;
-                session.push(now, node, &self.source, &mut self.replies, outbox);
+                session.push(now, node, &self.published, &mut self.replies, outbox);
             }
         }
     }
@@ -213,7 +216,7 @@ impl Replicator {
                 session.rewind();
                 session.resends += 1;
                 if session.resends <= MAX_RESENDS {
-                    session.push(now, node, &self.source, &mut self.replies, outbox);
+                    session.push(now, node, &self.published, &mut self.replies, outbox);
                 }
             }
         }
@@ -238,10 +241,10 @@ impl Replicator {
     /// Sends the digest requests that are due.
     pub(crate) fn send_asks(&mut self, now: Time, peers: &Peers, timing: &Timing, outbox: &mut Outbox) {
         for ((node, peer), session) in peers.live().zip(self.sessions.values_mut()) {
-            let ask_at = session.ask_at(peer, &self.source, self.digests_wanted_after, timing);
+            let ask_at = session.ask_at(peer, &self.published, self.digests_wanted_after, timing);
             if ask_at.is_some_and(|at| at <= now) {
                 session.asked_at = now;
-                outbox.send(node, Message::Ask(self.source.digest_for(peer)));
+                outbox.send(node, Message::Ask(self.published.digest_for(peer)));
             }
         }
     }
@@ -265,7 +268,7 @@ impl Replicator {
             .live()
             .zip(self.sessions.values())
             .flat_map(|((_, peer), session)| {
-                let ask_at = session.ask_at(peer, &self.source, self.digests_wanted_after, timing);
+                let ask_at = session.ask_at(peer, &self.published, self.digests_wanted_after, timing);
                 [session.resend_at, ask_at]
             });
         deadlines.flatten().min()
@@ -277,7 +280,7 @@ impl Replicator {
                 continue;
             };
             let message = match reply {
-                Reply::Digest => Message::Digest(self.source.digest_for(peer)),
+                Reply::Digest => Message::Digest(self.published.digest_for(peer)),
                 Reply::Have => Message::Have(peer.received()),
             };
             return Some(Effect::Send { to, message });
@@ -286,7 +289,7 @@ impl Replicator {
     }
 }
 
-impl Source {
+impl Published {
     const fn versions(&self) -> (Version, Version) {
         (self.profile.version, self.table.version())
     }
@@ -299,16 +302,16 @@ impl Source {
 }
 
 impl Session {
-    fn has_acked(&self, source: &Source) -> bool {
-        (self.acked_profile, self.acked_table) == source.versions()
+    fn has_acked(&self, published: &Published) -> bool {
+        (self.acked_profile, self.acked_table) == published.versions()
     }
 
-    fn acknowledge(&mut self, have: Have, source: &Source) {
+    fn acknowledge(&mut self, have: Have, published: &Published) {
         if have.table > self.acked_table {
             self.resends = 0;
         }
-        self.acked_profile = have.profile.min(source.profile.version);
-        self.acked_table = have.table.min(source.table.version());
+        self.acked_profile = have.profile.min(published.profile.version);
+        self.acked_table = have.table.min(published.table.version());
         self.sent_table = self.sent_table.max(self.acked_table);
         self.in_flight.retain(|upto| *upto > have.table);
     }
@@ -326,16 +329,16 @@ impl Session {
         &mut self,
         now: Time,
         to: &NodeName,
-        source: &Source,
+        published: &Published,
         replies: &mut BTreeSet<(NodeName, Reply)>,
         outbox: &mut Outbox,
     ) {
-        self.resend_at.get_or_insert(now + source.resend);
-        if self.acked_profile < source.profile.version {
-            outbox.send(to, Message::Profile(source.profile.clone()));
+        self.resend_at.get_or_insert(now + published.resend);
+        if self.acked_profile < published.profile.version {
+            outbox.send(to, Message::Profile(published.profile.clone()));
         }
-        self.fill_window(to, &source.table, outbox);
-        if self.sent_table < source.table.version() {
+        self.fill_window(to, &published.table, outbox);
+        if self.sent_table < published.table.version() {
             replies.insert((to.clone(), Reply::Digest));
         }
     }
@@ -353,16 +356,23 @@ impl Session {
     }
 
     /// When to request a digest from the peer, if one is needed.
-    fn ask_at(&self, peer: &Peer, source: &Source, wanted_after: Time, timing: &Timing) -> Option<Time> {
+    fn ask_at(
+        &self,
+        peer: &Peer,
+        published: &Published,
+        wanted_after: Time,
+        timing: &Timing,
+    ) -> Option<Time> {
         let earliest = self.asked_at + timing.ask;
-        let is_received =
+        let has_peers_state =
             peer.sent_digest_after(wanted_after) && peer.is_synced() && peer.profile().is_some();
-        let has_given_up = !self.has_acked(source) && self.resend_at.is_none();
-        if !is_received || has_given_up {
+        let has_given_up = !self.has_acked(published) && self.resend_at.is_none();
+        if !has_peers_state || has_given_up {
             return Some(earliest);
         }
-        // A peer that membership does not list is live only while it is heard. In a large cluster, its periodic digest
-        // may come too late for that.
+        // Both sides are in sync. But a peer that the failure detector does not list as up is live only while its
+        // messages keep arriving. In a large cluster, its periodic digests are too rare for that, so this node asks for
+        // one.
         let heard_at = peer.only_heard_at()?;
         Some(earliest.max(heard_at + timing.digest * 3 / 2))
     }

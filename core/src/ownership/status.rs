@@ -1,4 +1,12 @@
 //! Read-only queries: the plan, each VIP's owner, why this node does not announce it, and the desired claim status.
+//!
+//! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest epoch
+//! wins. The *plan* lists the VIPs that this node answers for. A speaker's gossiped *profile* has its startup stage,
+//! interfaces and health.
+//!
+//! The claim's status only reports the election's result. For example, n2 takes a VIP from the failed n1, and its
+//! [`DesiredStatus`] becomes `Own`. If no node can take the VIP, one speaker's becomes `Clear`, which removes n1's
+//! name.
 
 mod check;
 pub(super) mod diagnosis;
@@ -44,8 +52,8 @@ pub struct VipView {
 /// [`Ownership::revision`] or the claim changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DesiredStatus {
-    /// Record this node as the owner. This is withheld while the status outbids it or it has lost a split brain,
-    /// because the two owners would keep overwriting each other.
+    /// Write this node as the owner. An owner writes nothing while the status has a competing owner's epoch, or while
+    /// it has left all its links to an owner that gossip does not reach. The two would keep overwriting each other.
     Own {
         /// The epoch.
         epoch: u64,
@@ -58,7 +66,7 @@ pub enum DesiredStatus {
         /// A conflicting host outside the cluster.
         stranger: Option<MacAddress>,
     },
-    /// Record the result of the conflict probe. This node owns the VIP but does not announce it.
+    /// Write the result of the conflict probe. This node owns the VIP but does not announce it.
     Try {
         /// The conflicting host; `None` if the address is free.
         host: Option<MacAddress>,
@@ -161,7 +169,7 @@ impl Ownership {
 
     /// The peer whose cluster state this node uses instead of its own.
     pub fn state_peer(&self) -> Option<&NodeName> {
-        self.transfer.source()
+        self.transfer.snapshot_peer()
     }
 
     /// The links on which any VIP may be announced. Without VIPs, this is the link of the node's address or, while that
@@ -189,7 +197,7 @@ impl Ownership {
         self.cluster.steering.steers_all()
     }
 
-    /// Whether this node has its own stance on a VIP, which is the case only for a control plane VIP.
+    /// Whether a VIP is a control plane VIP. Only those have a *stance*: a local policy for keeping or yielding them.
     pub(crate) fn has_stance(&self, vip: IpAddr) -> bool {
         self.cluster.stances.contains_key(&vip)
     }
@@ -203,7 +211,7 @@ impl Ownership {
         self.peers.get(peer).is_some_and(Peer::is_owner)
     }
 
-    /// Each live peer with each claimed VIP for which it publishes a record, even one that has been outbid.
+    /// Each live peer with each claimed VIP for which it publishes a record, even one that loses.
     pub fn peer_vips(&self) -> impl Iterator<Item = (&NodeName, IpAddr)> {
         self.peers.live_names().flat_map(move |node| {
             let vips = self.cluster_state().claims.keys();
@@ -235,14 +243,16 @@ impl Ownership {
             .chain([(self.peers.local(), !self.cluster_state().is_proxy_unhealthy)])
     }
 
-    /// The live peers whose last two digests are missing. Membership takes seconds to mark a peer down that owns nothing.
+    /// The live peers whose last two periodic messages are missing. The failure detector takes seconds to mark a peer
+    /// down that owns nothing.
     pub fn unresponsive_peers(&self, now: Time) -> impl Iterator<Item = &NodeName> {
         let since = Time::from_origin(now.since_origin().saturating_sub(self.peers.digest_lifetime()));
         let peers = self.peers.live();
         peers.filter_map(move |(node, peer)| (!peer.sent_digest_after(since)).then_some(node))
     }
 
-    /// [`Self::speakers`], and those that have only just gone. They keep excluded and drained nodes out of service.
+    /// [`Self::speakers`], and those that have only just gone. An excluded or drained node owns a VIP only if none of
+    /// them can.
     pub const fn substitutes(&self) -> &BTreeMap<NodeName, bool> {
         self.cluster.substitutes.speakers()
     }
@@ -344,26 +354,28 @@ impl Ownership {
             // A speaker that starts during this one's restart learns from the status which node to wait for.
             self.waits.keeps_across_restart(vip, self.candidates(vip))
         } else {
+            // The VIP is about to be taken over, and this node is a candidate.
             self.vips.orphan(vip).is_some() && self.candidates(vip).local_interfaces(vip).is_ok()
         };
         if expects_vip_back {
             return false;
         }
         let entry = self.replicator.table().get(vip);
-        self.is_abandoned(vip) || entry.is_some_and(|entry| entry.standing.is_released())
+        let has_released = entry.is_some_and(|entry| entry.standing.is_released());
+        self.is_status_stale(vip) || has_released
     }
 
     /// Whether this node should remove a peer's name from the status. Only the live speaker with the lowest name does.
     fn must_clear_dead_owner(&self, vip: IpAddr, named: &NodeName) -> bool {
-        if !self.is_abandoned(vip) || self.is_live(named) {
+        if !self.is_status_stale(vip) || self.is_live(named) {
             return false;
         }
         self.peers.live_names().all(|node| self.peers.local() < node)
     }
 
     /// Whether a VIP has been unowned for long enough to clear its status, and does not wait for its former owner.
-    fn is_abandoned(&self, vip: IpAddr) -> bool {
-        self.vips.history(vip).is_none_or(History::is_abandoned) && !self.waits.is_waiting(vip)
+    fn is_status_stale(&self, vip: IpAddr) -> bool {
+        self.vips.history(vip).is_none_or(History::is_status_stale) && !self.waits.is_waiting(vip)
     }
 
     fn owner_status(&self, vip: IpAddr, owned: &Owned) -> Option<DesiredStatus> {
@@ -373,7 +385,7 @@ impl Ownership {
             return has_result.then_some(DesiredStatus::Try { host });
         }
         let claim = self.cluster_state().claims.get(&vip);
-        if owned.is_suppressed() || claim.is_some_and(|claim| owned.is_outbid(claim, &self.peers)) {
+        if owned.has_yielded_all_links() || claim.is_some_and(|claim| owned.is_outbid(claim, &self.peers)) {
             return None;
         }
         Some(DesiredStatus::Own {
@@ -386,12 +398,12 @@ impl Ownership {
         })
     }
 
-    /// The greatest record of any live speaker.
+    /// The record that wins among those of all live speakers.
     pub(super) fn winner(&self, vip: IpAddr) -> Option<Record> {
         self.vips.winner(vip, &self.peers, self.isolation.demoted(vip))
     }
 
     pub(super) fn candidates(&self, vip: IpAddr) -> Candidates<'_> {
-        Candidates::new(&self.cluster, &self.peers, &self.lifecycle).owning(self.vips.is_owned(vip))
+        Candidates::new(&self.cluster, &self.peers, &self.lifecycle).for_owner_if(self.vips.is_owned(vip))
     }
 }

@@ -37,15 +37,16 @@ mod takeover;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::*;
 use crate::k8s::service::{ServiceKey, TrafficPolicy};
 use crate::net::interface::{IfIndex, Interface, MacAddress};
-use crate::placement::cluster_state::{Advertisement, ClaimInfo, HolderInfo, NodeInfo};
+use crate::placement::cluster_state::{Advertisement, ClaimInfo, ClusterState, HolderInfo, NodeInfo};
 use crate::placement::record::Epoch;
 use crate::placement::table::{RecordState, Table, Version};
-use crate::reason::Unconfirmed;
+use crate::reason::{MoveReason, Unconfirmed};
 use crate::responder::plan::Announcement;
 use crate::simulator::election::{Driver, Input, mk_machine};
 use crate::simulator::fixtures::{self, index_of, mk_claim, mk_cluster, mk_node, mk_service, mk_vip as vip};

@@ -1,4 +1,8 @@
-//! The timer queue that the components share.
+//! The timer queue that the election's components share.
+//!
+//! To *requeue* or *reconcile* a VIP is to apply the election's rules to it again. A speaker's *records* list the VIPs
+//! that it owns, each with an *epoch* that counts the changes of owner. A *digest* is a message with the versions of
+//! the records.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -22,7 +26,7 @@ macro_rules! timers {
 }
 
 timers! {
-    /// Reconcile the next batch of dirty VIPs.
+    /// Reconcile the next batch of queued VIPs.
     Batch,
     /// A peer that membership does not list has gone silent.
     SilentPeer,
@@ -32,17 +36,17 @@ timers! {
     Grace,
     /// A Node's readiness becomes stable.
     Readiness,
-    /// A speaker that has gone stops keeping excluded and drained nodes out of service.
+    /// A speaker has been gone for so long that an excluded or drained node may take its place.
     Substitutes,
     /// Send the periodic digests.
     Digest,
-    /// Retransmit offers.
+    /// Retransmit the offers with which this node hands VIPs over.
     Offers,
     /// Tell owners about higher epochs.
     HigherEpochs,
     /// Drop expired state.
     Purge,
-    /// Tell the peers which VIPs are in demand.
+    /// Tell the peers which VIPs clients have resolved recently.
     Demand,
     /// Request digests, and retransmit records.
     Replication,
@@ -58,7 +62,7 @@ timers! {
     Startup,
     /// Stop waiting for peers after a stall.
     Resume,
-    /// Stop waiting for peers after an isolation.
+    /// Stop waiting for peers after this node was cut off from them.
     Rejoin,
     /// Stop waiting for handovers at exit.
     Drain,
@@ -110,7 +114,7 @@ impl Timers {
     }
 
     /// Returns whether `at` has passed. If not, requeues the VIP for that time.
-    pub(crate) fn passed_or_requeue(&mut self, now: Time, at: Time, vip: IpAddr) -> bool {
+    pub(crate) fn has_passed_else_requeue(&mut self, now: Time, at: Time, vip: IpAddr) -> bool {
         if now < at {
             self.requeue_at(at, vip);
         }

@@ -1,5 +1,8 @@
 //! The intervals and timeouts of the election.
 //!
+//! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest epoch
+//! wins. The candidates for an unowned VIP (an *orphan*) may take it one after another, each in its own time *slot*.
+//!
 //! A *digest* is the message with which speakers compare their versions of each other's records. An *offer* asks a peer
 //! to take over a VIP. Durations that only one rule uses are constants beside that rule.
 
@@ -40,8 +43,8 @@ pub struct Timing {
     pub restless: Duration,
     /// The minimum interval between epoch increases.
     pub raise: Duration,
-    /// How long an owner without peers assumes that it is isolated and that the owner in the claim's status is
-    /// alive. Kubernetes marks a dead Node NotReady sooner.
+    /// How long an owner without peers waits before it raises its epoch above that of another Ready Node in the claim's
+    /// status. That Node may be its working successor. If it is dead, Kubernetes marks it NotReady within this time.
     pub cut_off: Duration,
     /// The minimum interval between defenses against another host: `DEFEND_INTERVAL` of RFC 5227.
     pub defense: Duration,
@@ -74,6 +77,7 @@ impl Timing {
     pub(super) const fn unreadable_gossip_wait(&self) -> Duration {
         self.estranged
     }
+
     /// The time to get a digest from a peer if two requests are lost.
     pub(super) fn digest_timeout(&self) -> Duration {
         self.ask * 2 + self.resend

@@ -1,9 +1,14 @@
 //! Carries out a change of this node's ownership of a VIP: taking it, giving it up, or raising its epoch.
 //!
-//! Each change must reach four places: the VIP's role, the record that peers receive, the plan for the announcer, and
-//! the move that the driver reports. [`Transitions`] keeps them consistent. Its callers decide when a change is due.
+//! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. Of two records,
+//! the higher epoch wins, then the earlier position in the takeover order, then the lower hash of VIP and node name.
 //!
-//! Publishing a record marks the VIP dirty, and reconciling it updates the plan. The urgent changes also update the
+//! Each change must reach four places, which [`Transitions`] keeps consistent. Its callers decide when a change is due.
+//! For example, when this node takes a VIP from n1 at epoch 5, it stores the VIP as owned, publishes a record with
+//! epoch 5, adds the VIP to the *plan* (the VIPs that the ARP and NDP responder answers for), and reports a move from
+//! n1.
+//!
+//! Publishing a record queues the VIP for reconciliation, which updates the plan. The urgent changes also update the
 //! plan themselves.
 
 use std::net::IpAddr;
@@ -14,6 +19,7 @@ use super::election::isolation::Isolation;
 use super::outbox::{Effect, Move, Outbox};
 use super::planner::Planner;
 use super::replication::Replicator;
+use super::vip::history::NOT_DELETED;
 use super::vip::owned::{Owned, Term};
 use super::vip::{Role, Vips};
 use super::wire::message::Message;
@@ -21,7 +27,7 @@ use crate::k8s::node::NodeName;
 use crate::placement::cluster_state::ClaimInfo;
 use crate::placement::interfaces::one_per_lan;
 use crate::placement::record::Epoch;
-use crate::placement::table::RecordState;
+use crate::placement::table::{Entry, RecordState};
 use crate::reason::MoveReason;
 use crate::time::Time;
 use crate::util::small::SmallSet;
@@ -33,8 +39,12 @@ pub(crate) struct Transitions<'a> {
     /// The cluster state comes from a peer rather than from this node's watches.
     pub(crate) uses_snapshot: bool,
     pub(crate) vips: &'a mut Vips,
+    /// After this node was cut off from its peers, *demotes* the records that it created alone: gives them their
+    /// previous epoch, so that the owners that kept serving win.
     pub(crate) isolation: &'a mut Isolation,
+    /// Holds this node's records, and sends them to the peers.
     pub(crate) replicator: &'a mut Replicator,
+    /// Holds the plan. A *burst* is a series of gratuitous ARP or unsolicited NA packets.
     pub(crate) planner: &'a mut Planner,
     pub(crate) outbox: &'a mut Outbox,
 }
@@ -50,31 +60,33 @@ enum Direction {
 }
 
 impl Transitions<'_> {
-    /// Becomes the owner of a VIP.
+    /// Becomes the owner of a VIP. `term` has the new epoch, the former owner and the reason for the move.
     pub(crate) fn take(&mut self, now: Time, vip: IpAddr, term: Term) -> Result<(), NotCandidate> {
-        let candidates = self.candidates.owning(self.vips.is_owned(vip));
+        let candidates = self.candidates.for_owner_if(self.vips.is_owned(vip));
         let cluster = candidates.cluster_state();
         let claim = cluster.claims.get(&vip).ok_or(NotCandidate)?;
         let eligible = candidates.local_interfaces(vip).map_err(|_| NotCandidate)?;
         let interfaces = one_per_lan(vip, eligible, &SmallSet::default(), cluster.links());
 
-        let was_used = self.vips.track(vip).was_used();
+        // A VIP that has been announced before needs no probe for conflicting hosts.
+        let was_used = self.vips.edit_history(vip).was_used();
         let mut owned = Owned::new(term.clone(), interfaces, claim, was_used);
+        // Start tracking which pods may have connections through this node, which a later move would break.
         let may_have_served = may_have_served_before(&term, claim, candidates.local());
         owned
             .usage
             .update(now, vip, candidates.pod_view(), may_have_served);
-        self.planner.announce(vip, &mut owned);
+        self.planner.request_burst(vip, &mut owned);
         self.vips.set_role(vip, Role::Owned(Box::new(owned)));
 
         self.publish_owned(vip);
-        // The previous owner stops as soon as it gets the record, so the plan cannot wait for the dirty queue.
+        // The previous owner stops as soon as it gets the record, so the plan cannot wait for reconciliation.
         self.update_plan(vip);
         self.report(vip, term.epoch, term.reason, Direction::From(term.from));
         Ok(())
     }
 
-    /// Gives up an owned VIP if a peer has a greater record, after a handover or when a partition heals.
+    /// Gives up an owned VIP if a peer's record wins, after a handover or when a partition heals.
     pub(crate) fn yield_to_winner(&mut self, vip: IpAddr) {
         let peers = self.candidates.peers();
         if let Some(owned) = self.vips.owned(vip)
@@ -84,6 +96,8 @@ impl Transitions<'_> {
             let accepted = owned.offer_to(&winner.node, winner.epoch);
             let reason = accepted.map_or(MoveReason::Healed, |offer| offer.reason);
             self.vips.set_role(vip, Role::Standby);
+            // `Silent` withdraws this node's record. Unlike `Released`, it tells the peers that the VIP has a
+            // successor.
             self.publish(vip, winner.epoch, RecordState::Silent);
             self.report(vip, winner.epoch, reason, Direction::To(Some(winner.node)));
             self.update_plan(vip);
@@ -95,11 +109,18 @@ impl Transitions<'_> {
         let Some(owned) = self.vips.owned(vip) else {
             return;
         };
-        // A missing claim may still exist if the state is a peer's snapshot or lacks endpoints.
+        // `Gone` means that this node no longer sees a claim with Services for the VIP. That proves a deletion only if
+        // its view is complete: a peer's state may lag, and claims with policy Local are omitted until endpoints are
+        // listed.
         let sees_all_claims = !self.uses_snapshot && self.candidates.cluster_state().are_endpoints_listed;
         let is_deleted = reason == MoveReason::Gone && sees_all_claims;
-        // A nonzero version is a tombstone: peers that still see this version of the claim do not take the VIP.
-        let claim_version = if is_deleted { owned.claim_version } else { 0 };
+        // The last resource version of a deleted claim is gossiped as a *tombstone*. A peer whose watch lags, and still
+        // shows that version, then does not take the VIP.
+        let claim_version = if is_deleted {
+            owned.claim_version
+        } else {
+            NOT_DELETED
+        };
         let epoch = owned.term.epoch;
         let state = RecordState::Released {
             reason,
@@ -107,22 +128,26 @@ impl Transitions<'_> {
         };
         self.vips.set_role(vip, Role::Standby);
         self.vips
-            .track(vip)
+            .edit_history(vip)
             .note_loss(self.candidates.local(), epoch, reason);
         self.publish(vip, epoch, state);
         self.report(vip, epoch, reason, Direction::To(None));
     }
 
-    /// Removes the tombstone from this node's release of a VIP, so that peers do not learn it again.
+    /// Publishes this node's release of a VIP again without its tombstone, because the claim has turned out to exist.
     pub(crate) fn retract_tombstone(&mut self, vip: IpAddr) {
-        if let Some(entry) = self.replicator.table().get(vip).copied()
-            && let RecordState::Released { reason, .. } = entry.standing
+        if let Some(Entry {
+            epoch,
+            standing: published,
+            ..
+        }) = self.replicator.table().get(vip).copied()
+            && let RecordState::Released { reason, .. } = published
         {
             let state = RecordState::Released {
                 reason,
-                claim_version: 0,
+                claim_version: NOT_DELETED,
             };
-            self.publish(vip, entry.epoch, state);
+            self.publish(vip, epoch, state);
         }
     }
 
@@ -130,7 +155,7 @@ impl Transitions<'_> {
     pub(crate) fn raise_epoch(&mut self, vip: IpAddr, epoch: Epoch, reason: MoveReason) {
         if let Some(owned) = self.vips.owned_mut(vip) {
             owned.raise_epoch(epoch);
-            self.planner.announce(vip, owned);
+            self.planner.request_burst(vip, owned);
             self.publish_owned(vip);
             let local = self.candidates.local().clone();
             self.report(vip, epoch, reason, Direction::To(Some(local)));
@@ -146,18 +171,21 @@ impl Transitions<'_> {
         self.raise_epoch(vip, epoch, MoveReason::FloorRaised);
     }
 
-    /// Sends this node's record to peers with a lesser one. Announces when such a record appears and again when it
-    /// disappears, because that peer's last packets may have arrived in between.
-    pub(crate) fn refute_lesser_records(&mut self, vip: IpAddr) {
+    /// Corrects peers that also consider themselves the owner, although their record loses, by sending them this
+    /// node's.
+    ///
+    /// Such a peer has pointed clients at itself, so this node sends a burst when the losing record appears. It sends
+    /// another when the record disappears, because the peer may have announced the VIP again before it stopped.
+    pub(crate) fn refute_losing_records(&mut self, vip: IpAddr) {
         let Some((owned, history)) = self.vips.owned_with_history(vip) else {
             return;
         };
         let records = history.peer_records(vip, self.candidates.peers());
-        let Some(nodes) = owned.note_lesser_records(records) else {
+        let Some(nodes) = owned.note_losing_records(records) else {
             return;
         };
         if let Some(change) = self.replicator.table().change_of(vip) {
-            self.planner.announce(vip, owned);
+            self.planner.request_burst(vip, owned);
             for node in nodes {
                 self.outbox.send(&node, Message::Changes(change.clone()));
             }
@@ -172,24 +200,28 @@ impl Transitions<'_> {
         let epoch = owned.term.epoch;
         match reaction {
             Reaction::RequestDigests => self.replicator.request_digests(now),
-            Reaction::Announce => self.planner.announce(vip, owned),
+            Reaction::Announce => self.planner.request_burst(vip, owned),
+            // The responder sends one gratuitous ARP or unsolicited NA when this counter changes.
             Reaction::Defend => owned.trigger.defenses += 1,
+            // The conflict state has already marked the link as left to the other node, so only the report remains.
             Reaction::YieldTo(node) => self.report(vip, epoch, MoveReason::Healed, Direction::To(Some(node))),
             Reaction::ResumeFrom(node, reason) => {
-                self.planner.announce(vip, owned);
+                self.planner.request_burst(vip, owned);
                 self.report(vip, epoch, reason, Direction::From(Some(node)));
             }
         }
     }
 
-    /// Restores the whole plan after a stall, sooner than batches of reconciliation would.
+    /// Answers for the owned VIPs again after a stall of this process. They were taken out of the plan until the peers
+    /// had confirmed the owners. Reconciliation would restore them too, but only in batches.
     pub(crate) fn resume_announcing(&mut self) {
         for vip in self.planner.silenced_by_stall() {
-            // A peer may have redirected clients. Idle VIPs can wait for the periodic refresh.
+            // A peer may have announced the VIP during the stall. Win its clients back now, if any has resolved it
+            // recently. Other VIPs can wait for the periodic announcement.
             if self.planner.is_in_demand(vip)
                 && let Some(owned) = self.vips.owned_mut(vip)
             {
-                self.planner.announce(vip, owned);
+                self.planner.request_burst(vip, owned);
             }
             self.update_plan(vip);
         }
@@ -208,9 +240,9 @@ impl Transitions<'_> {
     }
 
     fn publish(&mut self, vip: IpAddr, epoch: Epoch, state: RecordState) {
-        self.vips.track(vip).note_entry(epoch, state);
+        self.vips.edit_history(vip).note_entry(epoch, state);
         // A node that was isolated publishes a demoted record in place of the real one.
-        let (epoch, state) = self.isolation.publish(vip, epoch, state);
+        let (epoch, state) = self.isolation.entry_to_publish(vip, epoch, state);
         self.replicator.set_record(vip, epoch, state);
     }
 
@@ -238,7 +270,7 @@ fn may_have_served_before(term: &Term, claim: &ClaimInfo, local: &NodeName) -> b
     }
     match &term.from {
         Some(former_owner) => former_owner == local,
-        // Unless this is the VIP's first term, its unknown former owner may be this node.
+        // Epoch 1 is the VIP's first owner. At any later epoch, the unknown former owner may be this node.
         None => term.epoch != Epoch(1),
     }
 }

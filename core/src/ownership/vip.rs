@@ -1,12 +1,18 @@
 //! The state of every known VIP: this node's [`Role`] for it, and its [`History`].
 //!
-//! [`Vips`] is also the work queue. A method that applies an input to a VIP marks it dirty, and the end of its
-//! reconciliation advances the revision if its desired claim status may have changed.
+//! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest epoch
+//! wins.
+//!
+//! [`Vips`] is also the work queue. A method that applies an input to a VIP marks it *dirty*, and the caller later
+//! *reconciles* it: applies the election's rules. For example, the owner n1 fails. [`Vips::edit_history`] stores the
+//! loss and marks the VIP dirty. Reconciliation changes the role from `Standby` to `Orphan`, and to `Owned` at this
+//! node's [`Turn`].
 
 pub(crate) mod damping;
 pub(crate) mod history;
 pub(crate) mod owned;
 pub(crate) mod usage;
+mod vacancy;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -35,6 +41,7 @@ pub(crate) struct Vips {
     orphans: BTreeSet<IpAddr>,
     /// The VIPs to reconcile.
     dirty: BTreeSet<IpAddr>,
+    /// See [`Self::revision`].
     revision: u64,
 }
 
@@ -60,7 +67,7 @@ pub(crate) enum Role {
 #[derive(Clone, Debug)]
 pub(crate) struct Orphan {
     pub(crate) since: Time,
-    /// A greater record may exist that has not arrived yet.
+    /// The former owner may have a successor whose record has not arrived yet.
     pub(crate) awaits_record: bool,
     /// The candidate that is expected to take the VIP.
     pub(crate) first: Option<NodeName>,
@@ -68,7 +75,8 @@ pub(crate) struct Orphan {
     pub(crate) turn: Option<Turn>,
 }
 
-/// This node's position in the takeover order.
+/// This node's position in the takeover order. It waits `slot` times `delay_per_slot` for a better candidate to take
+/// the VIP.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Turn {
     /// The number of candidates that rank before this node, up to a limit of 8.
@@ -103,8 +111,8 @@ impl Vips {
         self.entries.get_mut(&vip).map(|entry| &mut entry.history)
     }
 
-    /// A VIP's history, to record an input. Creates it if the VIP is unknown, and marks the VIP dirty.
-    pub(crate) fn track(&mut self, vip: IpAddr) -> &mut History {
+    /// A VIP's history, to apply an input to it. Creates it if the VIP is unknown, and marks the VIP dirty.
+    pub(crate) fn edit_history(&mut self, vip: IpAddr) -> &mut History {
         self.dirty.insert(vip);
         &mut self.entries.entry(vip).or_default().history
     }
@@ -197,7 +205,8 @@ impl Vips {
         }
     }
 
-    /// Grows when a desired claim status may have changed in a way that the plan does not show.
+    /// A counter that tells the status writer to look again. It grows when the status that this node should write to a
+    /// claim may have changed. Changes of the announced VIPs have their own counter.
     pub(crate) const fn revision(&self) -> u64 {
         self.revision
     }
@@ -211,7 +220,8 @@ impl Vips {
         self.history(vip).is_some_and(|history| history.is_deleted(claim))
     }
 
-    /// The greatest record of any live speaker. After an isolation, `demoted` replaces this node's epoch and slot.
+    /// The record that wins among those of all live speakers. `demoted` is the lower epoch and later slot that this
+    /// node publishes in place of its own, if it took the VIP while it was cut off from its peers.
     pub(crate) fn winner(&self, vip: IpAddr, peers: &Peers, demoted: Option<(Epoch, u8)>) -> Option<Record> {
         let entry = self.entries.get(&vip)?;
         let own = match &entry.role {

@@ -14,7 +14,7 @@ use crate::time::Time;
 /// How long a change of the pods counts as new. All speakers normally see a change within this time.
 pub(crate) const POD_CHANGE: Duration = Duration::from_secs(1);
 
-/// The gap between two runs of this speaker that indicates a stall. Its digest timer wakes it more often.
+/// The gap between two runs of this speaker that indicates a stall. A periodic timer runs it every 400 ms.
 const STALL: Duration = Duration::from_secs(1);
 
 /// How long a watch takes to deliver its backlog.
@@ -49,7 +49,7 @@ impl PodView {
     }
 
     /// Until when the last change of a VIP's pods counts as new.
-    pub(crate) fn new_until(&self, vip: IpAddr) -> Time {
+    pub(crate) fn change_is_new_until(&self, vip: IpAddr) -> Time {
         self.new_until.get(&vip).copied().unwrap_or_default()
     }
 

@@ -13,6 +13,8 @@
 //! For example, n2 restarts while the API server is down. After 50 ms without its own lists, it downloads n1's snapshot
 //! and joins the election. It polls n1 every 2 s, and drops the snapshot when its own watches work. In the released
 //! message names, *facts* are the cluster state.
+//!
+//! Each peer's gossiped *profile* says whether its own watches work (`follows_api`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +52,7 @@ pub(crate) struct StateTransfer {
     /// Requests since the last received part.
     retries: u32,
     /// The origin of the snapshot in use; `None` while local state is in use.
-    source: Option<Source>,
+    snapshot_origin: Option<SnapshotOrigin>,
     /// When [`ENDPOINTS_TIMEOUT`] ends, while the local watches work but have not listed the endpoints.
     endpoints_deadline: Option<Time>,
     /// The sender of a snapshot that failed to decode, until the driver polls it.
@@ -60,7 +62,7 @@ pub(crate) struct StateTransfer {
 }
 
 #[derive(Clone, Debug)]
-struct Source {
+struct SnapshotOrigin {
     peer: NodeName,
     /// The local state when the snapshot arrived, to tell whether the local claim watch has delivered anything since.
     local_at_arrival: Arc<ClusterState>,
@@ -70,6 +72,7 @@ struct Source {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Suitability {
     is_responsive: bool,
+    /// A download from the peer is in progress.
     is_sending: bool,
     follows_api: bool,
     is_current_server: bool,
@@ -87,16 +90,22 @@ impl StateTransfer {
         self.is_idle
     }
 
+    pub(crate) const fn uses_snapshot(&self) -> bool {
+        self.snapshot_origin.is_some()
+    }
+
     /// The peer whose snapshot is in use; `None` while local state is.
-    pub(crate) fn source(&self) -> Option<&NodeName> {
-        self.source.as_ref().map(|source| &source.peer)
+    pub(crate) fn snapshot_peer(&self) -> Option<&NodeName> {
+        self.snapshot_origin.as_ref().map(|origin| &origin.peer)
     }
 
     pub(crate) const fn take_unreadable(&mut self) -> Option<NodeName> {
         self.unreadable.take()
     }
 
-    /// Returns the state to adopt after the local state changed.
+    /// Returns the state to use after the local state changed; `None` while neither the watches nor a peer have
+    /// supplied a complete one. Local state is `complete` once it has been listed, and `is_outdated` while a watch is
+    /// failing.
     pub(crate) fn select_state(
         &mut self,
         now: Time,
@@ -104,7 +113,7 @@ impl StateTransfer {
         timers: &mut Timers,
     ) -> Option<Arc<ClusterState>> {
         let local = view.local();
-        if local.complete && local.is_outdated && self.source.is_none() {
+        if local.complete && local.is_outdated && !self.uses_snapshot() {
             // The local watches have begun to fail. Wait before choosing a peer: if the outage is cluster-wide, every
             // peer's profile will show that by then.
             timers.set_if_stopped(Timer::StateTransfer, now + POLL_INTERVAL);
@@ -114,7 +123,7 @@ impl StateTransfer {
         let is_watching = local.complete && !local.is_outdated;
         // Claims with policy Local are omitted until endpoints are listed. Dropping the snapshot before then would
         // release their VIPs.
-        if is_watching && (local.are_endpoints_listed || self.source.is_none()) {
+        if is_watching && (local.are_endpoints_listed || !self.uses_snapshot()) {
             self.stop(timers);
             return Some(Arc::clone(local));
         }
@@ -133,7 +142,7 @@ impl StateTransfer {
     fn stop(&mut self, timers: &mut Timers) {
         self.is_idle = true;
         self.server = None;
-        self.source = None;
+        self.snapshot_origin = None;
         self.endpoints_deadline = None;
         timers.set(Timer::StateTransfer, None);
     }
@@ -147,6 +156,7 @@ impl StateTransfer {
         timers: &mut Timers,
     ) -> Option<Arc<ClusterState>> {
         let local = view.local();
+        // The local state has lacked only endpoints for 10 s, and no peer has all its watches working. Stop waiting.
         if self.endpoints_deadline.is_some_and(|at| at <= now)
             && !peers.profiles().any(|(_, profile)| profile.follows_api)
         {
@@ -162,7 +172,7 @@ impl StateTransfer {
             self.retries = 0;
         }
         if self.server.is_none() && self.is_newer_than_snapshot(local) {
-            self.source = None;
+            self.snapshot_origin = None;
             return Some(Arc::clone(local));
         }
         None
@@ -171,10 +181,10 @@ impl StateTransfer {
     /// Whether the local state is complete, and its claims have changed since the snapshot in use arrived. The claim
     /// watch then works, and only the watch of another kind is failing.
     fn is_newer_than_snapshot(&self, local: &ClusterState) -> bool {
-        let Some(source) = &self.source else {
+        let Some(origin) = &self.snapshot_origin else {
             return false;
         };
-        local.complete && local.are_endpoints_listed && local.claims != source.local_at_arrival.claims
+        local.complete && local.are_endpoints_listed && local.claims != origin.local_at_arrival.claims
     }
 
     /// The peer to download from. Only a peer with working watches may replace complete local state.
@@ -201,7 +211,7 @@ impl StateTransfer {
         Some(node.clone())
     }
 
-    /// Sends a request to the selected peer and schedules the next one.
+    /// Sends a request to the selected peer and schedules the next one. `is_synced` is whether startup has finished.
     pub(crate) fn request(&mut self, now: Time, is_synced: bool, timers: &mut Timers, outbox: &mut Outbox) {
         if self.is_idle {
             return;
@@ -235,14 +245,14 @@ impl StateTransfer {
             return None;
         }
         let peer = self.server.clone()?;
-        self.source = Some(Source {
+        self.snapshot_origin = Some(SnapshotOrigin {
             peer,
             local_at_arrival: Arc::clone(view.local()),
         });
         Some(with_node_state(cluster, view.local()))
     }
 
-    /// Requests the next window if the `received` part is far enough into the current one.
+    /// Requests the next 16 parts of the snapshot if the `received` part is at least halfway through the current 16.
     pub(crate) fn request_ahead(
         &mut self,
         now: Time,

@@ -3,6 +3,9 @@
 //!
 //! A speaker still counts for a while after it has gone. Otherwise an excluded node, such as a kubeadm control plane,
 //! would take every VIP when it is briefly isolated.
+//!
+//! For example, the only worker n2 fails. It remains a substitute for 3 s, and only then does the excluded n1 take its
+//! VIPs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,7 +1,10 @@
 //! Holds the cluster state, and smooths over changes that should not move VIPs at once.
 //!
 //! A deleted pool keeps its advertisements for 10 s, so that recreating it moves nothing. An endpoint that becomes
-//! ready is marked fresh for 2 s, while the proxy learns it. Node readiness is debounced.
+//! ready is marked fresh for 2 s, while kube-proxy learns it. Node readiness is debounced.
+//!
+//! For example, n2 restarts while the API server is down. Its *local* state has only its interfaces, so its *adopted*
+//! state is a copy of n1's. If a pool later disappears from the adopted state, the *effective* state keeps it for 10 s.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -41,6 +44,7 @@ pub(crate) struct ClusterView {
     effective: Arc<ClusterState>,
     /// The advertisements of each recently deleted pool, and when they expire.
     deleted_pools: BTreeMap<String, (Vec<Advertisement>, Time)>,
+    /// The endpoints that became ready in the last 2 s.
     fresh: FreshEndpoints<Time>,
     /// The Nodes whose readiness has changed recently, and when their debounce ends.
     unstable_until: BTreeMap<NodeName, Time>,
@@ -49,8 +53,9 @@ pub(crate) struct ClusterView {
     pub(crate) pods: PodView,
     /// The Services whose connections the datapath carries.
     pub(crate) steering: Arc<Protection>,
+    /// The speakers that could own a VIP in place of an excluded or drained node.
     pub(crate) substitutes: Substitutes,
-    /// This node's own decisions about the control plane VIPs.
+    /// For each control plane VIP, whether this node keeps it when a peer is healthier, yields it, or never takes it.
     pub(crate) stances: Stances,
     /// The links, of this node and its peers, that have a carrier but do not reach their network.
     pub(crate) cut_off: BTreeSet<(NodeName, IfIndex)>,
@@ -91,7 +96,7 @@ impl ClusterView {
         &self.adopted
     }
 
-    /// The adopted state with grace periods applied. Decisions are based on this.
+    /// The effective state, on which all decisions are based.
     pub(crate) fn state(&self) -> &ClusterState {
         &self.effective
     }
@@ -99,7 +104,7 @@ impl ClusterView {
     /// Stores the local state. Returns whether an announcing interface has come up.
     pub(crate) fn set_local(&mut self, local: Arc<ClusterState>) -> bool {
         let old = std::mem::replace(&mut self.local, local);
-        self.segments.take();
+        self.segments = OnceLock::new();
         let is_new = |new: &Interface| old.interfaces.iter().all(|old| old.index != new.index);
         self.announcing(&self.local.interfaces).any(is_new)
     }
@@ -135,7 +140,7 @@ impl ClusterView {
         self.rebuild(timers)
     }
 
-    /// Ends the grace periods that are over and returns the previous [`Self::state`].
+    /// Drops the deleted pools and fresh marks whose time is over, and returns the previous [`Self::state`].
     pub(crate) fn expire_grace(&mut self, now: Time, timers: &mut Timers) -> Arc<ClusterState> {
         self.deleted_pools.retain(|_, (_, until)| *until > now);
         self.fresh.expire(now);
@@ -156,7 +161,7 @@ impl ClusterView {
         }
         let pools = self.deleted_pools.values().map(|(_, until)| *until);
         timers.set(Timer::Grace, pools.chain(fresh_until).min());
-        self.segments.take();
+        self.segments = OnceLock::new();
         std::mem::replace(&mut self.effective, cluster)
     }
 
@@ -180,6 +185,18 @@ impl ClusterView {
             || old.is_proxy_unhealthy != new.is_proxy_unhealthy
     }
 
+    /// Whether an address is the internal IP of a Node other than this one.
+    pub(crate) fn is_other_nodes_address(&self, address: IpAddr) -> bool {
+        let mut nodes = self.state().nodes.iter();
+        nodes.any(|(name, node)| *name != self.node && node.internal_ip == Some(address))
+    }
+
+    /// Whether the status of any claim names another node as the owner.
+    pub(crate) fn names_other_owner(&self) -> bool {
+        let mut owners = self.state().claims.values().flat_map(|claim| &claim.status_owner);
+        owners.any(|owner| *owner != self.node)
+    }
+
     /// The VIPs with policy Local that have an endpoint on a node.
     pub(crate) fn vips_with_endpoint_on(&self, node: &NodeName) -> impl Iterator<Item = IpAddr> {
         self.effective.claims.iter().filter_map(move |(&vip, claim)| {
@@ -193,7 +210,7 @@ impl ClusterView {
         })
     }
 
-    /// The interfaces for this node's profile.
+    /// The interfaces that this node gossips, so that its peers can tell for which VIPs it is a candidate.
     pub(crate) fn published_interfaces(&self) -> Vec<Interface> {
         Profile::published_interfaces(self.announcing(&self.effective.interfaces), || self.segments())
     }

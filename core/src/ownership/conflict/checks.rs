@@ -1,5 +1,8 @@
 //! Interprets a peer's report that the reply for a VIP was missing or came from another host.
 //!
+//! In a *check*, a peer sends an ARP or NDP request for the VIP as a client would. It reports a failure in a
+//! [`Checked`].
+//!
 //! An owner cannot detect either case itself. A host that takes an address silently replies only to requesters, and an
 //! owner behind a filter or a broken port does not know that its replies are lost.
 

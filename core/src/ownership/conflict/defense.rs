@@ -52,7 +52,7 @@ impl Defense {
         if host.review_at <= now {
             host.review_at = host.seen_at + lifetime;
         }
-        if timers.passed_or_requeue(now, host.review_at, vip) {
+        if timers.has_passed_else_requeue(now, host.review_at, vip) {
             self.host = None;
         }
     }
@@ -65,7 +65,7 @@ impl Defense {
 
     /// Returns whether to send a defense now.
     pub(crate) fn poll(&mut self, now: Time, vip: IpAddr, timers: &mut Timers) -> bool {
-        let is_due = self.is_pending && timers.passed_or_requeue(now, self.not_before, vip);
+        let is_due = self.is_pending && timers.has_passed_else_requeue(now, self.not_before, vip);
         if is_due {
             self.is_pending = false;
             self.not_before = now + timers.timing().defense;

@@ -1,11 +1,14 @@
 //! Probes a new VIP for an existing user before announcing it (RFC 5227 section 2.1, RFC 4862 section 5.4).
 //!
-//! A failover never waits for a probe: peers remember that the VIP was used, and so does the epoch in its claim's
-//! status. An address that another host uses is not announced until that host is gone. If its Service gets a different
-//! address, the claim stays without holders, only so that probing continues.
+//! For example, a printer replies to the probe for a new VIP, so the VIP is not announced. The owner repeats the probe
+//! in *rounds*, until a round on each of its links gets no reply. If the Service gets a different address meanwhile,
+//! the claim stays without *holders* (Services), only so that probing continues.
 //!
-//! The owner probes after taking the VIP, so that no other speaker takes it meanwhile. The claim requests the probe
-//! rather than the pool, because only the controller knows whether the Service already had the address.
+//! A failover never waits for a probe. The peers remember that the VIP was announced, and the claim's status shows it
+//! too: its epoch, which counts the owners, is no longer 0.
+//!
+//! The owner probes after taking the VIP, so that no other speaker takes it meanwhile. The setting `detects_conflicts`
+//! is on the claim rather than the pool, because only the controller knows whether the Service already had the address.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

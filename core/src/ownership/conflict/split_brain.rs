@@ -1,8 +1,12 @@
 //! Resolves a split brain: two owners that see each other's ARP or NDP packets but receive no gossip.
 //!
-//! They cannot compare records, so the node with the lower rank hash keeps answering. The other yields that link until
-//! the winner stops answering, and keeps its record so that its own peers do not take over. A node that announces a VIP
-//! but ignores probes is never yielded to: it cannot hear clients either, as on a unidirectional fiber.
+//! They cannot run the election, so the node with the lower hash of VIP and node name keeps answering. The other
+//! *yields* that link: it is silent there until the winner stops answering. It still gossips that it is the owner, so
+//! that its own peers do not take over. A node that announces a VIP but ignores probes is never yielded to: it cannot
+//! hear clients either, as on a unidirectional fiber.
+//!
+//! A *digest* is a gossip message that speakers send periodically and on request. Here it only proves that gossip
+//! works.
 //!
 //! A Node without a speaker that announces the VIP looks like such an owner, and may be yielded to.
 //!
@@ -101,7 +105,8 @@ impl SplitBrain {
             };
             reactions.extend(reaction);
         }
-        // A node is yielded to after `timeout` of silence, so only a more recent digest counts.
+        // Gossip is back only if a digest has arrived within `timeout`. An older digest may precede the silence that
+        // made this node yield, and would undo that decision at once.
         let has_gossip = |node: &NodeName| peers.get(node).is_some_and(|peer| peer.is_current(now, timeout));
         let healed: Vec<_> = self.yielded.extract_if(.., |_, node| has_gossip(node)).collect();
         // One reaction announces on all links.

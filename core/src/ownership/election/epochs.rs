@@ -1,5 +1,8 @@
 //! Keeps epochs from going backward, by sharing the highest known epoch of each VIP.
 //!
+//! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest epoch
+//! wins. An owner that sees a higher epoch in its claim's status is *outbid*.
+//!
 //! A starting speaker downloads these epochs from every live peer. After that, they travel with the records. An owner
 //! is told every 80 ms that a peer knows a higher epoch, until it raises its own.
 //!
@@ -83,6 +86,7 @@ impl EpochSync {
                 retries: 0,
                 is_done: page.rest == Rest::None,
             };
+            // The page is the last of its window, and the peer waits for another request.
             if page.rest == Rest::Waits {
                 download.request(now, from, outbox);
             }
@@ -170,6 +174,8 @@ pub(crate) fn serve(
     table: &Table,
     outbox: &mut Outbox,
 ) {
+    // The peer gets the epoch anyway if this node owns the VIP at that epoch. A nonzero `gone_version` marks a deleted
+    // claim, which the record of an owner does not convey.
     let is_redundant = |highest: &HighestEpoch| {
         let entry = table.get(highest.vip).filter(|entry| entry.standing.is_held());
         highest.gone_version == 0 && entry.is_some_and(|entry| entry.epoch == highest.epoch)
@@ -213,12 +219,12 @@ pub(crate) fn poll_raise(
     if owned.term.epoch < history.highest_epoch() {
         to_exceed = Some(history.highest_epoch());
     }
-    // The loser of a split brain ignores the status, which belongs to the winner.
-    let is_outbid = !owned.is_suppressed() && owned.is_outbid(claim, candidates.peers());
+    // A node that has left all its links to a second owner ignores the status, which that owner writes.
+    let is_outbid = !owned.has_yielded_all_links() && owned.is_outbid(claim, candidates.peers());
     owned.raise_backoff.update(|backoff| {
         if let Some(since) = backoff.track_outbid(now, is_outbid) {
             let counts_at = since + status_delay(claim, candidates, timers.timing());
-            if timers.passed_or_requeue(now, counts_at, vip) {
+            if timers.has_passed_else_requeue(now, counts_at, vip) {
                 to_exceed = to_exceed.max(Some(Epoch(claim.status_epoch)));
             }
         }

@@ -1,6 +1,8 @@
 //! Moves a VIP between two live nodes without a gap: the owner offers it, and keeps answering until the *target*
 //! publishes its own record.
 //!
+//! A *record* is a node's gossiped statement that it owns a VIP. Of two records, the one with the higher *epoch* wins.
+//!
 //! For example, n1 owns a VIP at epoch 4 and is drained. It offers the VIP to n2 at epoch 5. n2 starts answering and
 //! publishes its record, and n1 stops when that arrives. If n2 refuses, or is silent for 150 ms, n1 *voids* the offer: it
 //! raises its own epoch to 6, which beats a late acceptance. Then it tries n3.
@@ -44,7 +46,7 @@ pub(crate) struct Handovers {
     queued: BTreeSet<IpAddr>,
     /// The VIPs with a pending offer.
     offered: BTreeSet<IpAddr>,
-    /// See [`Speaker::trust_requested_moves`](crate::speaker::Speaker::trust_requested_moves).
+    /// This node accepts the offer of a requested move even if it does not know the user's request itself.
     trusts_requests: bool,
 }
 
@@ -73,7 +75,7 @@ impl Handovers {
         self.trusts_requests = true;
     }
 
-    /// Decides how this node responds to a peer's offer. `winner` is the VIP's greatest live record.
+    /// Decides how this node responds to a peer's offer. `winner` is the VIP's winning record.
     pub(crate) fn answer(
         &self,
         offer: &Offer,
@@ -307,10 +309,12 @@ pub(crate) fn review_offer(
     }
     offer.deadline = match extended_timeout(vip, offer, candidates) {
         Some(timeout) => offer.since + timeout,
-        // At most the usual timeout remains: an acceptance in flight still counts, and the next move is not held up.
+        // There is no reason, or no longer one, to wait for long. Leave at most 150 ms: enough for an acceptance that
+        // is in flight, without holding up the next move.
         None => offer.deadline.min(now + timers.timing().offer),
     };
-    // An expired offer remains while this node recovers from a stall, and its timer would fire in a loop.
+    // While this node recovers from a stall, it keeps expired offers. Requeuing the VIP for such a past deadline would
+    // call this function again at once, in an endless loop.
     if !offer.is_expired {
         timers.requeue_at(offer.deadline, vip);
     }
@@ -328,6 +332,7 @@ fn extended_timeout(vip: IpAddr, offer: &PendingOffer, candidates: Candidates<'_
     if !candidates.others(vip).contains(&&offer.target) {
         return None;
     }
+    // This node is no longer a candidate, so the VIP must move soon, to any target.
     if candidates.local_interfaces(vip).is_err() {
         return None;
     }

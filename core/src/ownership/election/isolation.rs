@@ -1,5 +1,8 @@
 //! Makes a node that was isolated lose its VIPs to the owners that kept serving.
 //!
+//! Each owner gossips a *record* for its VIP. Of two records, the higher *epoch* wins, which grows with each change of
+//! owner. Then the lower *slot* wins: the node's position in the takeover order, normally 0 to 8.
+//!
 //! A node that hears no peer cannot tell a blocked switch port from dead peers, so it takes over at a higher epoch
 //! either way. It decides which it was when it hears a peer again, before it sends its records. If it was isolated, it
 //! *rejoins*: for a short time, it *demotes* the records that it created alone, by publishing them at their previous
@@ -58,9 +61,10 @@ const WITHHOLD_TIMEOUT: Duration = Duration::from_millis(750);
 /// Tracks what happened since this node last heard a peer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Isolation {
+    /// When the last message or membership event of any peer arrived.
     last_contact: Time,
     /// The number of live peers at the last contact.
-    peers: usize,
+    peer_count: usize,
     /// A local link came up, or this speaker started, since the last contact.
     link_came_up: bool,
     /// A peer failed while the others were silent too. The others still count as live, and would get this node's new
@@ -70,8 +74,9 @@ pub(crate) struct Isolation {
     served_at: Option<Time>,
     /// The end of the last stall.
     stalled_until: Time,
-    /// VIPs whose epoch this node raised since the last contact.
-    raised: BTreeMap<IpAddr, Previous>,
+    /// The VIPs that this node took, or whose epoch it raised, since the last contact. During a rejoin, the demoted
+    /// VIPs.
+    raised: BTreeMap<IpAddr, PreviousOwnership>,
     rejoin: Option<Rejoin>,
 }
 
@@ -92,6 +97,14 @@ enum Phase {
     AwaitingRecords,
 }
 
+/// Why a phase of a rejoin ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PhaseEnd {
+    Timeout,
+    /// See [`Isolation::has_all_records`].
+    AllRecordsArrived,
+}
+
 impl Rejoin {
     fn phase_ends_at(&self) -> Time {
         match self.phase {
@@ -106,9 +119,10 @@ impl Rejoin {
 struct Gap {
     /// The number of live peers when the gap began.
     peers_at_start: usize,
-    /// No peer was live at the end, or none was heard for 850 ms.
+    /// No peer was live at the end, or none was heard for 850 ms. This is enough to start a rejoin.
     was_alone: bool,
-    /// No peer was live at the end, or none was heard for [`CUT_OFF_AFTER`] while this process ran.
+    /// No peer was live at the end, or none was heard for [`CUT_OFF_AFTER`] while this process ran. Bidding requires
+    /// this stricter test.
     was_cut_off: bool,
     /// This node published demoted records, because it suspected an isolation.
     has_demoted: bool,
@@ -128,7 +142,7 @@ impl Gap {
 
     /// By how much this node raises a VIP's epoch when it meets its only peer again. `raised` is the VIP's previous
     /// ownership, if this node took the VIP or raised its epoch during the gap.
-    fn bid(&self, raised: Option<&Previous>) -> u64 {
+    fn bid(&self, raised: Option<&PreviousOwnership>) -> u64 {
         let mut increase = 0;
         if raised.is_none_or(|previous| previous.was_own) {
             increase += FORMER_OWNER_BID;
@@ -154,7 +168,7 @@ pub(crate) enum Verdict {
 
 /// A VIP's ownership before this node raised its epoch.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Previous {
+pub(crate) struct PreviousOwnership {
     pub(crate) epoch: Epoch,
     /// This node was the last owner.
     pub(crate) was_own: bool,
@@ -192,12 +206,12 @@ impl Isolation {
 
     /// Records that a peer timed out while no other was heard. That suggests an isolation only if there are other peers.
     pub(crate) const fn suspect(&mut self) {
-        self.is_suspected = self.peers > 1;
+        self.is_suspected = self.peer_count > 1;
     }
 
     /// Records that a peer left on purpose, so its silence is no sign of isolation.
     pub(crate) const fn note_leave(&mut self) {
-        self.peers = self.peers.saturating_sub(1);
+        self.peer_count = self.peer_count.saturating_sub(1);
     }
 
     /// Records a client's ARP or NDP request received without a live peer.
@@ -210,8 +224,8 @@ impl Isolation {
         self.stalled_until = now;
     }
 
-    /// Records that this node claims a VIP at a higher epoch without an offer from its owner.
-    pub(crate) fn note_raise(&mut self, vip: IpAddr, previous: Previous) {
+    /// Records that this node takes or keeps a VIP at a higher epoch without an offer from its owner.
+    pub(crate) fn note_raise(&mut self, vip: IpAddr, previous: PreviousOwnership) {
         if !self.is_rejoining() {
             self.raised.entry(vip).or_insert(previous);
         }
@@ -226,6 +240,7 @@ impl Isolation {
         owned: impl ExactSizeIterator<Item = IpAddr>,
     ) -> Verdict {
         let gap = self.end_gap(now, contact, timers.timing());
+        // A rejoin is under way. Each newly live peer prolongs it, because more switch ports may be about to open.
         if let Some(rejoin) = &mut self.rejoin {
             if let Phase::ExpectingOwners { met } = &mut rejoin.phase {
                 met.insert(contact.node.clone());
@@ -238,9 +253,11 @@ impl Isolation {
         }
         let raised = std::mem::take(&mut self.raised);
         let had_lost_peers = gap.was_alone || gap.has_demoted;
+        // The usual case: gossip was not interrupted, or this node has no VIP that a peer could contest.
         if !had_lost_peers || owned.len() == 0 {
             return Verdict::Neutral;
         }
+        // This node was the one cut off, so it demotes the records that it created alone.
         if gap.indicates_isolation() {
             self.start_rejoin(now, &gap, contact, timers);
             self.raised = owned
@@ -248,6 +265,7 @@ impl Isolation {
                 .collect();
             return Verdict::Republish(self.raised.keys().copied().collect());
         }
+        // A cluster of two was split, so both nodes bid. A peer that has restarted was down rather than cut off.
         if gap.peers_at_start == 1 && gap.was_cut_off && !contact.has_restarted {
             let bids = owned.map(|vip| (vip, gap.bid(raised.get(&vip))));
             return Verdict::Outbid(bids.filter(|(_, increase)| *increase > 0).collect());
@@ -264,7 +282,7 @@ impl Isolation {
         let had_no_peer = contact.peers_before == 0;
         let listening_since = self.last_contact.max(self.stalled_until);
         let gap = Gap {
-            peers_at_start: self.peers,
+            peers_at_start: self.peer_count,
             // Membership takes seconds to mark peers down that own nothing, so silence counts too.
             was_alone: had_no_peer || self.last_contact + timing.heard <= now,
             was_cut_off: had_no_peer || listening_since + CUT_OFF_AFTER <= now,
@@ -276,9 +294,9 @@ impl Isolation {
         self.served_at = None;
         self.link_came_up = false;
         self.is_suspected = false;
-        self.peers = contact.peers_before;
+        self.peer_count = contact.peers_before;
         if !contact.was_live {
-            self.peers += 1;
+            self.peer_count += 1;
         }
         gap
     }
@@ -322,8 +340,14 @@ impl Isolation {
         matches!(self.phase(), Some(Phase::ExpectingOwners { met }) if !met.contains(peer))
     }
 
-    /// The table entry to publish for a VIP. Giving the VIP up ends its demotion.
-    pub(crate) fn publish(&mut self, vip: IpAddr, epoch: Epoch, state: RecordState) -> (Epoch, RecordState) {
+    /// The epoch and state to gossip for a VIP: the given ones, unless its record is demoted. Giving the VIP up, to a
+    /// peer (`Silent`) or without a successor (`Released`), ends its demotion.
+    pub(crate) fn entry_to_publish(
+        &mut self,
+        vip: IpAddr,
+        epoch: Epoch,
+        state: RecordState,
+    ) -> (Epoch, RecordState) {
         match (self.demoted(vip), state) {
             (Some((epoch, slot)), RecordState::Held { .. }) => (epoch, RecordState::Held { slot }),
             (Some((epoch, slot)), RecordState::Tentative { .. }) => (epoch, RecordState::Tentative { slot }),
@@ -360,10 +384,10 @@ impl Isolation {
 
     /// Stops expecting former owners. Ends the whole rejoin if all records have arrived or it has timed out. Returns the
     /// demoted VIPs that no peer has contested, whose records must be published again.
-    pub(crate) fn end_phase(&mut self, now: Time, has_all_records: bool, timers: &mut Timers) -> Vec<IpAddr> {
+    pub(crate) fn end_phase(&mut self, now: Time, cause: PhaseEnd, timers: &mut Timers) -> Vec<IpAddr> {
         if let Some(rejoin) = &mut self.rejoin {
             rejoin.phase = Phase::AwaitingRecords;
-            if has_all_records || rejoin.phase_ends_at() <= now {
+            if cause == PhaseEnd::AllRecordsArrived || rejoin.phase_ends_at() <= now {
                 self.rejoin = None;
             }
         }

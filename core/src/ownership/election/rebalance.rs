@@ -48,7 +48,7 @@ pub(crate) fn move_one(
     let peers = candidates.peers();
     let timing = timers.timing();
     let has_pending_offer = handovers.offers(vips).next().is_some();
-    if candidates.is_draining() || has_pending_offer || !are_peers_settled(now, peers, timing) {
+    if candidates.is_exiting() || has_pending_offer || !are_peers_settled(now, peers, timing) {
         return;
     }
     let own_load = vips.all_owned().len();
@@ -75,7 +75,7 @@ pub(crate) fn move_one(
 
 /// Whether every live peer's load is known, and no peer is still recovering from an outage.
 fn are_peers_settled(now: Time, peers: &Peers, timing: &Timing) -> bool {
-    // A peer whose records are missing would appear to own nothing.
+    // A peer whose list of VIPs has not fully arrived would appear to own too few.
     if peers.awaits_records_until(now, timing).is_some() {
         return false;
     }

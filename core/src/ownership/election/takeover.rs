@@ -1,6 +1,9 @@
 //! Decides when this node takes an *orphan*: a VIP that has a claim, no live owner, and no reason to wait for its
 //! former owner (see `waits`).
 //!
+//! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest epoch
+//! wins. A node's *load* is the number of VIPs that it owns.
+//!
 //! There is no vote. Every speaker ranks the candidates in the same way, and a candidate's position is its *slot*. The
 //! first takes the VIP at once, and each later one waits 50 ms more ([`Timing::slot`]) for its *turn*.
 //!
@@ -13,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::isolation::{Isolation, Previous};
+use super::isolation::{Isolation, PreviousOwnership};
 use crate::k8s::node::NodeName;
 use crate::k8s::service::TrafficPolicy;
 use crate::ownership::candidates::{Candidates, Ranker};
@@ -136,9 +139,10 @@ impl Takeovers {
 
     /// The VIPs that a ranking goes through, and each node's load without them.
     ///
-    /// A faster peer may have taken some of a failed node's VIPs already. Those join the orphans in the batch, so that
-    /// this speaker counts them at the same point as the peer did, and gets the same ranking. Other recent moves stay
-    /// in the initial load, because speakers disagree on when they happened.
+    /// All speakers must get the same ranking, although a faster peer may have taken some of a failed node's VIPs
+    /// already. Suppose that n1 had A and B, and n2 has taken B. n2 ranked A before B added to its load, so this
+    /// speaker must do the same: it removes B from n2's initial load, and counts it when the batch reaches B. Recent
+    /// moves from other former owners stay in the initial load, because speakers disagree on when they happened.
     fn batch_and_initial_load(&self, vips: &Vips, peers: &Peers) -> (BTreeSet<IpAddr>, Load) {
         let mut batch = vips.all_orphans().clone();
         let mut load = peers.load(vips.all_owned().len());
@@ -208,11 +212,12 @@ fn awaits_record(vip: IpAddr, orphan: &Orphan, vips: &Vips, peers: &Peers) -> bo
     if !orphan.awaits_record {
         return false;
     }
-    // A peer has yielded to an unknown winner. Digests cannot rule that winner out, because it may be a peer that this
-    // node has yet to discover.
+    // A peer gave the VIP up to a winner that it did not name. The winner may be a speaker that this node has yet to
+    // discover, so asking the known peers cannot rule it out.
     if former_owner(vip, vips).is_none() {
         return true;
     }
+    // Each peer's digest has the latest version of its records, and so reveals a missing one.
     !peers.all_sent_digest_after(orphan.since)
 }
 
@@ -272,7 +277,8 @@ fn assign_turn(now: Time, orphan: &mut Orphan, rank: Option<Rank>, delay: Durati
     orphan.turn = rank.as_ref().and_then(|rank| rank.place).map(|place| Turn {
         slot: u8::try_from(place).unwrap_or(LAST_SLOT).min(LAST_SLOT),
         since: old.map_or(now, |old| old.since),
-        // The delay never shrinks: the fewer orphans remain, the more takeovers may still be unreported.
+        // The delay grows with the number of orphans, because a peer that takes many reports them late. It must not
+        // shrink as they are taken, because that peer is still busy with the rest.
         delay_per_slot: old.map_or(delay, |old| old.delay_per_slot.max(delay)),
     });
     orphan.first = rank.map(|rank| rank.first);
@@ -303,7 +309,8 @@ pub(crate) fn turn_at(vip: IpAddr, vips: &Vips, peers: &Peers, timing: &Timing) 
     Some(start + turn.delay_per_slot * u32::from(turn.slot))
 }
 
-/// The term with which this node takes an orphan: one epoch above all that it knows from gossip and the claim's status.
+/// The epoch, reason and former owner with which this node takes an orphan. The epoch is one above all that it knows
+/// from gossip and the claim's status.
 pub(crate) fn next_term(vip: IpAddr, claim: &ClaimInfo, vips: &Vips, peers: &Peers) -> Option<Term> {
     let orphan = vips.orphan(vip)?;
     let turn = orphan.turn?;
@@ -337,13 +344,18 @@ fn explains_takeover(loss: &Loss, highest: Epoch) -> bool {
 }
 
 /// An orphan's ownership before this node takes it. The node returns to that epoch if it finds that it was isolated.
-pub(crate) fn previous_ownership(vip: IpAddr, claim: &ClaimInfo, vips: &Vips, peers: &Peers) -> Previous {
+pub(crate) fn previous_ownership(
+    vip: IpAddr,
+    claim: &ClaimInfo,
+    vips: &Vips,
+    peers: &Peers,
+) -> PreviousOwnership {
     // The status is only a fallback, because a higher epoch there may come from another isolated node.
     let epoch = match vips.highest_epoch(vip) {
         Epoch::NONE => Epoch(claim.status_epoch),
         gossiped => gossiped,
     };
-    Previous {
+    PreviousOwnership {
         epoch,
         was_own: former_owner(vip, vips) == Some(peers.local()),
     }

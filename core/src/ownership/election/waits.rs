@@ -8,6 +8,11 @@
 //!
 //! A wait is decided again whenever its VIP is reconciled, so it can end before its deadline.
 //! `docs/contributing/election.md` has a table of the rules.
+//!
+//! A *grace period* is the time that a former owner gets to return. A speaker asks its peers for grace periods only if
+//! the user has given it the failover profile `auto`. For example, n1's speaker hangs while its kernel still answers
+//! ARP probes and forwards connections. A VIP that is not steered, and has pods on other nodes too, waits 4.5 s before
+//! n2 takes it.
 
 pub(crate) mod owned;
 mod unowned;
@@ -28,8 +33,9 @@ use crate::placement::eligibility::out_of_service;
 use crate::reason::Reason;
 use crate::time::Time;
 
-/// How long a VIP waits for a silent speaker whose kernel answers. This outlasts a stall of 4 s, and still moves the
-/// VIP within 5 s.
+/// How long a VIP that is not steered waits for a silent speaker whose kernel answers. This outlasts a stall of 4 s,
+/// and still moves the VIP within 5 s. If that node has all the VIP's pods, an earlier rule applies instead, and waits
+/// 8 s.
 pub(crate) const STALL_GRACE: Duration = Duration::from_millis(4_500);
 
 /// How long a VIP waits for a silent node that has paused before, as a VM does for a snapshot. This outlasts a pause

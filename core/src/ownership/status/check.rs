@@ -54,6 +54,7 @@ impl Ownership {
             None => &eligible,
         };
         let links = self.announcing_links().filter(|link| used.contains(&link.index));
+        // `false` sorts first, so this picks a link whose subnet contains the VIP.
         links.min_by_key(|link| !interfaces::contains(link, vip))
     }
 

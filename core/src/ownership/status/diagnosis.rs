@@ -1,5 +1,8 @@
 //! Explains why no node can announce a VIP. Reads [`Ownership`] and has no effect on it.
 //!
+//! For example, a Service with policy Local has no ready pod. After 5 s, its VIP gets the condition `Announced=False`
+//! with the reason `NoLocalEndpoint`, and a message that lists the nodes by cause.
+//!
 //! A VIP is diagnosed only while its claim's status names no owner. An owner that was alive behind a gossip partition
 //! stays in the status for up to ten minutes after it dies, so the diagnosis can be that late.
 

@@ -1,8 +1,13 @@
 //! Delays optional moves and epoch increases, so that a flapping node or a partition causes little churn.
 //!
-//! A VIP moves to a preferred node once that node has been a candidate for 10 s without interruption. Each move in the
-//! last three minutes doubles the delay, and after four the VIP stays until one ages out. A user's request takes effect
-//! at once, but if the requested node fails and returns, it waits like a preferred one. A VIP follows a new pod at once too.
+//! A VIP moves to a preferred node after a *hold-down*: once that node has been a candidate for 10 s without
+//! interruption. Each move in the last three minutes doubles the delay, and after four the VIP stays until one ages
+//! out. For example, the preferred n1 fails and returns a minute later. The failover was one move, so the owner offers
+//! the VIP back after 20 s.
+//!
+//! A user's request takes effect at once, but if the requested node fails and returns, it waits like a preferred one. A
+//! move to a new pod's node can skip the hold-down too. That move happens only if it breaks no connection: the VIP has
+//! none, or the datapath steers it.
 
 use std::net::IpAddr;
 
@@ -128,8 +133,9 @@ impl HoldDown {
     }
 }
 
-/// The backoff for raising an owner's epoch. Two owners that share only the claim's status or a third peer would
-/// otherwise outbid each other continuously.
+/// The backoff for raising an owner's *epoch*, the number that decides between competing owners. An owner that learns
+/// of a higher epoch is *outbid*, and raises its own above it. Without a backoff, two owners that share only the
+/// claim's status or a third peer would do that continuously.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct RaiseBackoff {
     raises: u32,
@@ -147,7 +153,7 @@ impl RaiseBackoff {
     /// Returns whether the epoch may be raised now, and if so doubles the backoff. Otherwise requeues the VIP for the
     /// end of the backoff.
     pub(crate) fn try_raise(&mut self, now: Time, vip: IpAddr, timers: &mut Timers) -> bool {
-        let is_allowed = timers.passed_or_requeue(now, self.not_before, vip);
+        let is_allowed = timers.has_passed_else_requeue(now, self.not_before, vip);
         if is_allowed {
             let delay = timers.timing().raise * (1 << self.raises.min(MAX_RAISE_DOUBLINGS));
             self.not_before = now + delay;

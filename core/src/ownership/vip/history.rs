@@ -1,9 +1,17 @@
 //! Tracks a VIP's current and past owners, its highest epoch, and the deletion of its claim.
+//!
+//! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest epoch
+//! wins. For example, n1 owns a VIP at epoch 4 and fails. The history then has no owner, and a [`Loss`] with n1, epoch
+//! 4 and `NodeDown`. From that, n2 knows which node to wait for, and that it must take the VIP at epoch 5.
+//!
+//! If n2 later sees the claim deleted after resource version 900, it gossips that version as a *tombstone*. n3, whose
+//! watch lags and still shows version 900, then does not take the VIP.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
 use super::damping::Moves;
+use super::vacancy::Vacancy;
 use crate::k8s::node::NodeName;
 use crate::ownership::peers::Peers;
 use crate::ownership::sparse::Sparse;
@@ -16,21 +24,32 @@ use crate::reason::MoveReason;
 use crate::time::Time;
 use crate::util::small::SmallSet;
 
-/// How long working watches may show a deleted claim before this speaker believes them. A silent watch restarts after
-/// about a minute, so such a claim must be a new one, on an API server whose resource versions went backward in a restore.
+/// How long a tombstone lasts while this speaker's working watches still show the claim.
+///
+/// A watch that hangs is restarted after about a minute, so lag cannot explain a claim that stays for longer. The claim
+/// must really exist: restoring etcd from a backup makes resource versions go backward, below the tombstone's.
 const TOMBSTONE_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// The part of a VIP's state that is independent of this node's role.
+/// The claim version that gossip carries when there is no tombstone.
+pub(crate) const NOT_DELETED: u64 = 0;
+
+/// The state that every speaker keeps for a VIP, whether it is the owner or not. A [`Sparse`] field allocates no memory
+/// while it has its default value.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
     highest_epoch: Epoch,
     /// The live peers that publish a record. There are several only until they hear each other.
     publishers: SmallSet<NodeName>,
+    /// The winning record.
     owner: Option<Record>,
+    /// How the latest former owner lost the VIP.
     last_loss: Option<Loss>,
     unowned_since: Sparse<Option<Time>>,
+    /// The VIP has been announced under its current claim, so a new owner need not probe for conflicting hosts.
     was_used: bool,
+    /// The recent changes of owner, for flap damping.
     moves: Moves,
+    /// Decides when to clear a dead owner from the claim's status.
     vacancy: Sparse<Vacancy>,
     tombstone: Sparse<Tombstone>,
     /// Since when the VIP has had no claim.
@@ -41,25 +60,11 @@ pub(crate) struct History {
 #[derive(Clone, Debug)]
 pub(crate) struct Loss {
     pub(crate) epoch: Epoch,
-    /// `None` if a peer yielded to a record that this node has not seen.
+    /// The former owner. `None` if a peer gave the VIP up to a winner whose record this node has not seen.
     pub(crate) node: Option<NodeName>,
     pub(crate) reason: MoveReason,
-    /// A greater record may exist that has not arrived yet.
+    /// The VIP may have a successor whose record has not arrived yet.
     pub(crate) may_be_superseded: bool,
-}
-
-/// The time in which a VIP has no live owner. It decides when to clear a dead owner from the claim's status.
-#[derive(Clone, Debug, Default, PartialEq)]
-struct Vacancy {
-    since: Option<Time>,
-    /// The vacancy has lasted for 1 s.
-    is_abandoned: bool,
-    /// The status has named an owner during the vacancy.
-    was_named: bool,
-    /// That owner was then removed from the status of the abandoned VIP.
-    was_cleared: bool,
-    /// An owner that restores a cleared status is alive behind a gossip partition. It is left alone until this time.
-    restored_until: Option<Time>,
 }
 
 /// Stops a speaker with a stale view from taking a VIP whose claim was deleted.
@@ -86,7 +91,7 @@ impl History {
         self.last_loss.as_ref()
     }
 
-    /// Since when this speaker has known no owner. During a wait, the VIP becomes an orphan only later.
+    /// Since when this speaker has known no live owner. Grace periods for the former owner count from this time.
     pub(crate) fn unowned_since(&self) -> Option<Time> {
         self.unowned_since.get().copied().flatten()
     }
@@ -115,11 +120,15 @@ impl History {
             .filter_map(move |node| peers.record(node, vip))
     }
 
+    /// The highest epoch and the tombstone, as they are sent to peers.
     pub(crate) fn to_message(&self, vip: IpAddr) -> HighestEpoch {
         HighestEpoch {
             vip,
             epoch: self.highest_epoch,
-            gone_version: self.tombstone.get().map_or(0, |tombstone| tombstone.version),
+            gone_version: self
+                .tombstone
+                .get()
+                .map_or(NOT_DELETED, |tombstone| tombstone.version),
         }
     }
 
@@ -131,17 +140,23 @@ impl History {
         before != self.to_message(highest.vip)
     }
 
-    /// Records a table entry of this node or a peer.
+    /// Applies a change of this node's or a peer's record to the highest epoch, `was_used` and the tombstone.
     pub(crate) fn note_entry(&mut self, epoch: Epoch, state: RecordState) {
         self.highest_epoch = self.highest_epoch.max(epoch);
         match state {
+            // The node owns the VIP and announces it.
             RecordState::Held { .. } => self.was_used = true,
+            // The node owns the VIP, but is still probing for conflicting hosts. That only happens before a claim's
+            // first announcement, so any earlier use belongs to a previous claim of the address.
             RecordState::Tentative { .. } => self.was_used = false,
+            // The node gave the VIP up without a successor.
             RecordState::Released { claim_version, .. } => self.note_deleted(claim_version),
+            // The node gave the VIP up to a winning record.
             RecordState::Silent => {}
         }
     }
 
+    /// Like [`Self::note_entry`], and also tracks whether the peer has gained or lost the VIP.
     pub(crate) fn note_peer_entry(&mut self, peer: &NodeName, epoch: Epoch, state: RecordState) {
         self.note_entry(epoch, state);
         match state {
@@ -151,8 +166,8 @@ impl History {
             RecordState::Released { reason, .. } => self.note_loss(peer, epoch, reason),
             RecordState::Silent => {
                 self.publishers.remove(peer);
-                // The peer has yielded to a winner that the entry does not name. If the winner's record never arrives,
-                // that node is down.
+                // The entry has the winner's epoch, but not its name. Store a provisional loss for that winner: if its
+                // record never arrives, it has failed, and the VIP is taken over with the reason `NodeDown`.
                 if self.last_loss.as_ref().is_none_or(|last| last.epoch < epoch) {
                     self.last_loss = Some(Loss {
                         epoch,
@@ -216,13 +231,11 @@ impl History {
     }
 
     /// Whether the owner in the claim's status should be cleared.
-    pub(crate) fn is_abandoned(&self) -> bool {
-        self.vacancy
-            .get()
-            .is_some_and(|vacancy| vacancy.is_abandoned && vacancy.restored_until.is_none())
+    pub(crate) fn is_status_stale(&self) -> bool {
+        self.vacancy.get().is_some_and(Vacancy::is_status_stale)
     }
 
-    /// Records that an owner saw the claim deleted after this version. Version 0 means no deletion.
+    /// Records that an owner saw the claim deleted after this version. [`NOT_DELETED`] has no effect.
     fn note_deleted(&mut self, version: u64) {
         self.tombstone.update(|tombstone| {
             if version > tombstone.version {
@@ -257,7 +270,7 @@ impl History {
         let Some(since) = since else {
             return false;
         };
-        let is_expired = timers.passed_or_requeue(now, since + TOMBSTONE_TIMEOUT, vip);
+        let is_expired = timers.has_passed_else_requeue(now, since + TOMBSTONE_TIMEOUT, vip);
         if is_expired {
             self.tombstone = Sparse::default();
         }
@@ -274,34 +287,5 @@ impl History {
             let since = *since.get_or_insert(now);
             self.publishers.is_empty() && since + retention <= now
         })
-    }
-}
-
-impl Vacancy {
-    /// Follows the time and the claim's status. Returns whether [`History::is_abandoned`] may have changed.
-    fn advance(&mut self, now: Time, vip: IpAddr, claim: Option<&ClaimInfo>, timers: &mut Timers) -> bool {
-        let before = (self.is_abandoned, self.restored_until);
-        let since = *self.since.get_or_insert(now);
-        self.is_abandoned = timers.passed_or_requeue(now, since + timers.timing().abandon, vip);
-
-        let is_named = claim.is_some_and(|claim| claim.status_owner.is_some());
-        let is_clear = claim.is_some_and(|claim| claim.status_owner.is_none());
-        if is_clear {
-            self.was_cleared = self.is_abandoned && self.was_named;
-            self.restored_until = None;
-        } else if self.restored_until.is_some_and(|until| until <= now) {
-            // The owner behind the partition may have died since, so its status is cleared once more.
-            self.restored_until = None;
-            self.was_named = false;
-            self.was_cleared = false;
-        } else if self.was_cleared && is_named {
-            // An owner that this node cannot hear has restored the status.
-            let until = *self.restored_until.get_or_insert(now + timers.timing().defended);
-            timers.requeue_at(until, vip);
-        }
-        if is_named {
-            self.was_named = true;
-        }
-        before != (self.is_abandoned, self.restored_until)
     }
 }

@@ -1,4 +1,11 @@
 //! The state of a VIP that this node owns.
+//!
+//! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest epoch
+//! wins.
+//!
+//! For example, this node takes a VIP from n1 at epoch 5, which starts its [`Term`]. When the node is drained, its
+//! [`Handover`] goes from `None` to `Queued`, and to `Offered` with the target n3 and epoch 6. When n3's record
+//! arrives, this node drops the whole [`Owned`].
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -18,7 +25,7 @@ use crate::responder::plan::AnnounceTrigger;
 use crate::time::Time;
 use crate::util::small::SmallSet;
 
-/// This node's record for a VIP, and how it became the owner.
+/// This node's period as the owner of a VIP: the fields of its record, and how it became the owner.
 #[derive(Clone, Debug)]
 pub(crate) struct Term {
     pub(crate) epoch: Epoch,
@@ -37,14 +44,18 @@ pub(crate) struct Owned {
     pub(crate) interfaces: SmallSet<IfIndex>,
     /// Counters that make the announcer send gratuitous ARP or unsolicited NA packets when they change.
     pub(crate) trigger: AnnounceTrigger,
-    /// The claim's latest version from this node's own watches.
+    /// The claim's latest resource version from this node's own watches; 0 until they have shown it.
     pub(crate) claim_version: u64,
+    /// Other hosts that answer for the VIP.
     pub(crate) conflicts: Conflicts,
     pub(crate) handover: Handover,
+    /// The pods that may have connections through this node.
     pub(crate) usage: Usage,
     /// Peers that did not accept an offer.
     pub(crate) declined_by: Sparse<BTreeSet<NodeName>>,
+    /// Delays a move to a better node, in case that node is flapping.
     pub(crate) hold_down: Sparse<HoldDown>,
+    /// Limits how often this node raises its epoch above a competitor's.
     pub(crate) raise_backoff: Sparse<RaiseBackoff>,
     /// The peers' competing records that lose to this node's, and to which it has already responded.
     refuted: Sparse<Vec<(NodeName, Epoch)>>,
@@ -52,12 +63,13 @@ pub(crate) struct Owned {
     status: Status,
 }
 
-/// The inputs of the desired claim status that can change while neither the winning record nor the plan does.
+/// The inputs of the claim's status for which no other component detects a change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Status {
     epoch: Epoch,
     /// Another host that uses the VIP.
     host: Option<MacAddress>,
+    /// The conflict probe got no reply on any interface.
     is_probe_clear: bool,
 }
 
@@ -80,8 +92,9 @@ pub(crate) struct PendingOffer {
     /// When the offer is next sent.
     pub(crate) send_at: Time,
     pub(crate) deadline: Time,
-    /// The deadline has passed. Only a timer sets this, because the driver reads its sockets before it runs timers.
-    /// Other input could overtake an acceptance that has already arrived.
+    /// The deadline has passed. Only a timer sets this, because the speaker reads its sockets before it runs timers. If
+    /// any input compared the deadline with the clock, it could fail an offer whose acceptance is waiting in the
+    /// socket.
     pub(crate) is_expired: bool,
 }
 
@@ -144,12 +157,13 @@ impl Owned {
             .collect()
     }
 
-    /// Whether this node has yielded every link in a split brain.
-    pub(crate) fn is_suppressed(&self) -> bool {
+    /// Whether this node has left every link to a second owner that gossip does not reach.
+    pub(crate) fn has_yielded_all_links(&self) -> bool {
         self.conflicts.yielded().is_some() && self.answering().is_empty()
     }
 
-    /// Whether the claim's status has a higher epoch, or the same epoch and an owner whose record is unavailable.
+    /// Whether the claim's status shows a competing owner: it has a higher epoch, or the same epoch and a node that
+    /// this one does not hear. A tie with a live peer is settled by gossip instead.
     pub(crate) fn is_outbid(&self, claim: &ClaimInfo, peers: &Peers) -> bool {
         match Epoch(claim.status_epoch).cmp(&self.term.epoch) {
             Ordering::Greater => true,
@@ -194,7 +208,7 @@ impl Owned {
 
     /// Stores the peers' competing records, which lose to this node's. Returns `None` if they are unchanged, and otherwise
     /// the peers whose record is new. That list is empty if records have only disappeared.
-    pub(crate) fn note_lesser_records(
+    pub(crate) fn note_losing_records(
         &mut self,
         records: impl Iterator<Item = Record>,
     ) -> Option<Vec<NodeName>> {

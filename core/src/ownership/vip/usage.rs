@@ -2,6 +2,10 @@
 //!
 //! kube-proxy keeps a connection while its pod runs, whatever the EndpointSlice says. A pod that has served therefore
 //! counts until it has been seen terminating and has left the slices, or has another address, as after a reboot.
+//!
+//! For example, the only pod moves from the owner n1 to n2. If the old pod is gone before the new one serves, no
+//! connection is left, and the VIP follows to n2. In a rolling update the two pods overlap, so some pod may have
+//! connections at every moment. Without the datapath, the VIP then stays on n1, although n1 no longer has a pod.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -18,9 +22,10 @@ const UNLISTED_LIFETIME: Duration = Duration::from_secs(3_600);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Usage {
     pods: Vec<UsedPod>,
-    /// The listed pods count as unused until this time, 1 s after the first began to serve. A pod without a readiness
-    /// probe serves as soon as it is listed, so the VIP could otherwise never follow it.
-    new_until: Time,
+    /// Until this time, 1 s after the first of the listed pods began to serve, they are exempt: assumed to have no
+    /// connections. A pod without a readiness probe serves as soon as it is listed, so the VIP could otherwise never
+    /// follow it.
+    unused_until: Time,
 }
 
 #[derive(Clone, Debug)]
@@ -42,7 +47,8 @@ impl Usage {
         let has_served = |pod: &Pod| served.contains(&(pod.id, pod.address));
 
         for pod in view.pods().of(vip) {
-            if assume_served || pod.is_used || has_served(pod) {
+            let is_serving = pod.is_used;
+            if assume_served || is_serving || has_served(pod) {
                 self.pods.push(UsedPod {
                     pod: pod.clone(),
                     expires_at: None,
@@ -63,15 +69,17 @@ impl Usage {
         }
         self.pods.shrink_to_fit();
 
-        if !assume_served && !view.pods().of(vip).any(has_served) {
-            self.new_until = view.new_until(vip);
+        // If a listed pod has served before this change, it may have connections already, and gets no new exemption.
+        if assume_served || view.pods().of(vip).any(has_served) {
+            return;
         }
+        self.unused_until = view.change_is_new_until(vip);
     }
 
     pub(crate) fn may_have_connections(&self, now: Time) -> bool {
         self.pods.iter().any(|used| match used.expires_at {
             Some(expires_at) => now < expires_at,
-            None => self.new_until <= now,
+            None => self.unused_until <= now,
         })
     }
 }

@@ -5,6 +5,9 @@
 //!
 //! A speaker's *table* holds its records: the VIPs that it owns or has given up. Some released names use older terms:
 //! *floors* are the highest known epochs, and *facts* are the cluster state.
+//!
+//! A record's *epoch* grows with every change of the VIP's owner, and the highest wins. In a *check*, a speaker
+//! resolves a peer's VIP by ARP or NDP, as a client would.
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;

@@ -9,7 +9,7 @@ use crate::placement::table::RecordState;
 /// n1's answer to an offer from n2, while `owner` has the VIP at epoch 4.
 fn answer(scene: &Scene, owner: &str, epoch: u64, reason: MoveReason) -> Answer {
     let mut vips = Vips::default();
-    vips.track(VIP)
+    vips.edit_history(VIP)
         .note_entry(Epoch(4), RecordState::Held { slot: 0 });
     let winner = Record {
         epoch: Epoch(4),

@@ -21,7 +21,8 @@ fn lost_by_n3(reason: MoveReason) -> Vips {
         reason,
         claim_version: 0,
     };
-    vips.track(VIP).note_peer_entry(&"n3".into(), Epoch(4), state);
+    vips.edit_history(VIP)
+        .note_peer_entry(&"n3".into(), Epoch(4), state);
     vips
 }
 
@@ -49,7 +50,7 @@ fn awaits_the_record_of_a_possible_successor_until_all_peers_sent_a_digest() {
     let mut scene = Scene::new();
     scene.join("n2", Stage::Starting);
     let mut vips = lost_by_n3(MoveReason::Leave);
-    vips.track(VIP).suspect_handover(&"n3".into());
+    vips.edit_history(VIP).suspect_handover(&"n3".into());
     assert_eq!(turn(&scene, &mut vips, 0), None);
     scene
         .peers

@@ -4,6 +4,9 @@
 //!
 //! For example, the user prefers n1, and n2 took the VIP a minute ago when n1 rebooted. Once n1 is a candidate again,
 //! n2 waits for the *hold-down* in case n1 is flapping: 10 s, doubled for the one recent move. Then it offers the VIP.
+//!
+//! Most rules return the latest of several times. One is `retry_at`: the end of the backoff after a target has declined
+//! an offer.
 
 use std::net::IpAddr;
 
@@ -146,7 +149,7 @@ impl<'a> OptionalMove<'a> {
         if has_local_pod && moves.has_recent(self.now, timing) {
             return false;
         }
-        self.now < self.candidates.pod_view().new_until(self.vip)
+        self.now < self.candidates.pod_view().change_is_new_until(self.vip)
     }
 
     /// A VIP follows a pod change at once. Only a steered VIP can afford to wait for the target to recover: any other

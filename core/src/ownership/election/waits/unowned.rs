@@ -3,6 +3,9 @@
 //! For example, n1 owns a VIP, runs its only pod, and loses power. n2 could take the VIP at once, but would have no pod
 //! to forward to, and would break the connections that resume if n1 has only paused. So n2 waits for up to 60 s. When
 //! a pod becomes ready on another node, the wait ends 100 ms later, and the usual takeover follows.
+//!
+//! A node is *silent* if its kernel does not answer ARP or NDP probes. A speaker is *ready* once it has finished its
+//! startup. It *asks for grace* periods if it has the failover profile `auto`.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -19,7 +22,7 @@ use crate::time::Time;
 /// and still moves the VIP within 10 s.
 const RESTART_GRACE: Duration = Duration::from_secs(8);
 
-/// How long the wait for a silent node outlasts its cause. See [`UnownedVip::rediscovery`].
+/// How long the wait for a silent node continues after its cause has ended. See [`UnownedVip::rediscovery`].
 const REDISCOVERY_DELAY: Duration = Duration::from_millis(100);
 
 /// The node that last owned a VIP.
@@ -61,6 +64,8 @@ impl Departure {
 
 impl<'a> FormerOwner<'a> {
     /// Identifies and classifies a VIP's former owner. `None` means that there is no node to wait for.
+    ///
+    /// `previous` is the VIP's wait so far. `auto_since` is when this speaker started, if it has the profile `auto`.
     pub(super) fn find(
         vip: IpAddr,
         history: Option<&'a History>,
@@ -204,7 +209,8 @@ impl UnownedVip<'_> {
                 self.trusts_pod_list() && has_all_pods()
             }
             Departure::Exited if self.is_steered => false,
-            // In a rolling update, the next speaker can exit before this one has listed the pods.
+            // In a rolling update, the former owner can exit before this newly started speaker has listed the pods.
+            // Assume then that the former owner has them all.
             Departure::Exited => has_all_pods() || self.candidates.is_listing_pods(),
             Departure::Ineligible | Departure::Released => false,
         }
@@ -262,8 +268,8 @@ impl UnownedVip<'_> {
         Some(self.after_loss(Reason::PausedBefore, self.peer.pause))
     }
 
-    /// The wait for a pause starts at the moment of the loss, or continues another wait. It never follows the wait for
-    /// the pods' node: once another node has a pod, the VIP should move, even if the former owner has paused before.
+    /// Whether the wait for a pause would follow the wait for the pods' node, or delay a VIP that has already stopped
+    /// waiting. Once another node has a pod, the VIP should move, even if the former owner has paused before.
     fn is_too_late_for_pause_grace(&self) -> bool {
         if self.now <= self.former.lost_at {
             return false;
@@ -289,10 +295,14 @@ impl UnownedVip<'_> {
         })
     }
 
-    /// Ends the wait for a silent node 100 ms after its cause, but never after its deadline.
+    /// Continues the wait for a silent node for 100 ms after its cause has ended, as when another node gets a pod.
     ///
     /// This node may have been the one that was cut off. When its port opens, it can learn of new pods slightly before
     /// it hears the former owner, which still announces the VIP.
+    ///
+    /// While the cause lasts, the 60 s of [`Self::pods_node_silent`] are the longer wait. The first call after that
+    /// shortens the deadline to 100 ms from now. Later calls get that deadline back in `previous`, and `min` keeps it
+    /// from sliding.
     fn rediscovery(&self) -> Option<Delay> {
         let previous = self.previous?;
         if previous.reason != Reason::PodsNodeSilent {

@@ -1,0 +1,264 @@
+//! Handles membership events and the peers' messages.
+//!
+//! Each speaker publishes a *profile*, with its lifecycle stage, interfaces and health, and a *record* for each VIP
+//! that it owns. A record's *epoch* grows with every change of owner, and the highest wins. A *digest* lists the
+//! versions of the profile and records that its sender has published and received. A `Boot` identifies one run of a
+//! speaker's process.
+//!
+//! For example, n2's `Changes` message has a record at epoch 5 for a VIP that this node owns at epoch 4. This node
+//! marks n2 live, stores the record, stops answering, and acknowledges with a digest. If membership later reports n2
+//! down, its records are dropped, and reconciling their VIPs starts the takeover.
+
+use std::net::IpAddr;
+
+use crate::k8s::node::{Boot, NodeName};
+use crate::ownership::Ownership;
+use crate::ownership::candidates::Candidates;
+use crate::ownership::election::epochs;
+use crate::ownership::election::isolation::{Contact, Verdict};
+use crate::ownership::election::rebalance;
+use crate::ownership::peers::{Liveness, MemberEvent};
+use crate::ownership::replication::Replicator;
+use crate::ownership::wire::message::{Digest, HighestEpoch, Message, Profile, Stage};
+use crate::placement::table::{Changes, Replica};
+use crate::reason::MoveReason;
+use crate::time::Time;
+
+impl Ownership {
+    /// Handles a membership event. Duplicates and events about replaced instances have no effect.
+    ///
+    /// `boot` is the one in the gossip envelope. It does not change when membership renews a SWIM identity.
+    pub fn handle_member(&mut self, now: Time, event: &MemberEvent) {
+        if self.lifecycle.has_left() {
+            return;
+        }
+        match event {
+            MemberEvent::Up { node, boot } => {
+                if self.admit(now, node, *boot) {
+                    let change = self.peers.mark_up(now, node);
+                    self.on_liveness(now, node, change);
+                }
+            }
+            MemberEvent::Down { node, boot } => {
+                let change = self.peers.mark_down(node, *boot);
+                self.on_liveness(now, node, change);
+            }
+        }
+        self.reconcile(now);
+    }
+
+    /// Handles a peer's message, unless it comes from a replaced instance.
+    ///
+    /// Pass messages even if membership does not list the sender as up: a message makes its sender live.
+    pub fn handle_message(&mut self, now: Time, from: &NodeName, boot: Boot, message: Message) {
+        if self.lifecycle.has_left() || !self.admit(now, from, boot) {
+            return;
+        }
+        let change = self.peers.mark_heard(now, from);
+        self.on_liveness(now, from, change);
+        let outbox = &mut self.outbox;
+        match message {
+            Message::Digest(digest) => {
+                Replicator::align_digests(now, &mut self.timers);
+                self.on_digest(now, from, digest);
+            }
+            Message::Ask(digest) => {
+                self.on_digest(now, from, digest);
+                self.replicator.queue_digest(from);
+            }
+            Message::Have(have) => self.replicator.receive_request(now, from, have, outbox),
+            Message::Profile(profile) => self.on_profile(now, from, profile),
+            Message::Changes(changes) => self.on_changes(now, from, &changes),
+            // In these released names, "floors" are the highest known epochs, and "facts" are the cluster state.
+            Message::FloorsWanted { after } => {
+                epochs::serve(from, after, &self.vips, self.replicator.table(), outbox);
+            }
+            Message::Floors(page) => {
+                self.epoch_sync.note_page(now, from, &page, outbox);
+                self.on_highest_epochs(&page.floors);
+            }
+            Message::HigherFloors(epochs) => self.on_highest_epochs(&epochs),
+            Message::Offers(offers) => self.on_offers(now, from, &offers),
+            Message::Refusals(refusals) => self.on_refusals(now, from, &refusals),
+            Message::Leave { table } => {
+                self.isolation.note_leave();
+                let change = self.peers.mark_left(now, from, table);
+                self.on_liveness(now, from, change);
+            }
+            Message::FactsWanted(wanted) => self.transfer.serve(from, wanted, &self.cluster, outbox),
+            Message::Facts(part) if self.transfer.is_server(from) => {
+                let number = part.part;
+                match self.transfer.receive(part, &self.cluster) {
+                    Some(cluster) => self.adopt(now, cluster),
+                    None => self.transfer.request_ahead(now, number, &mut self.timers, outbox),
+                }
+            }
+            Message::Facts(_) => {}
+            Message::Checked(checked) => self.on_failed_check(now, from, checked),
+            Message::InDemand(vips) => {
+                let known = vips.into_iter().filter(|vip| self.vips.contains(*vip));
+                self.planner.note_demand(now, known);
+            }
+        }
+        self.reconcile(now);
+    }
+
+    /// Registers contact with an instance of a peer. Returns false if its input must be ignored.
+    fn admit(&mut self, now: Time, node: &NodeName, boot: Boot) -> bool {
+        if !self.peers.accepts(node, boot) {
+            return false;
+        }
+        // The only Node of a cluster had no peer to be isolated from.
+        if self.cluster_state().nodes.len() != 1 {
+            self.end_isolation(now, node, boot);
+        }
+        let change = self.peers.register(node, boot);
+        self.on_liveness(now, node, change);
+        true
+    }
+
+    /// Adjusts this node's records if the contact ends a time without peers, in which both sides may have taken the
+    /// same VIPs. This must run before the peer is sent the records, because their epochs decide which side keeps each
+    /// VIP.
+    fn end_isolation(&mut self, now: Time, node: &NodeName, boot: Boot) {
+        let contact = Contact::new(node, boot, &self.peers);
+        let owned = self.vips.all_owned().iter().copied();
+        match self.isolation.note_contact(now, &mut self.timers, contact, owned) {
+            Verdict::Republish(vips) => {
+                for vip in vips {
+                    self.transitions().publish_owned(vip);
+                }
+            }
+            Verdict::Outbid(bids) => {
+                for (vip, increase) in bids {
+                    self.transitions().outbid(vip, increase);
+                }
+            }
+            Verdict::Neutral => {}
+        }
+    }
+
+    /// Acts on a peer that has joined, failed or exited. `None` means that its liveness has not changed.
+    pub(super) fn on_liveness(&mut self, now: Time, node: &NodeName, change: Option<Liveness>) {
+        match change {
+            None => return,
+            Some(Liveness::Routable) => {
+                self.connect(now, node);
+                return;
+            }
+            Some(Liveness::Joined) => {
+                self.connect(now, node);
+                self.waits.note_peer_joined(now, self.timers.timing());
+                // An owner whose endpoint is terminating stops being a candidate once a live peer has a ready one.
+                self.vips.requeue(self.cluster.vips_with_endpoint_on(node));
+            }
+            Some(Liveness::Failed(records)) => {
+                // A failed peer sends no final version, so no change is known to be missing.
+                let is_incomplete = false;
+                self.disconnect(node, &records, MoveReason::NodeDown, is_incomplete);
+            }
+            Some(Liveness::Left {
+                records,
+                is_incomplete,
+            }) => self.disconnect(node, &records, MoveReason::Leave, is_incomplete),
+        }
+        self.vips.note_membership_change();
+        self.on_candidates_change(now);
+    }
+
+    /// Starts sending this node's records to a peer and, during startup, downloading the highest epochs that it knows.
+    fn connect(&mut self, now: Time, node: &NodeName) {
+        self.replicator.connect(now, node, &mut self.outbox);
+        if !self.is_synced() {
+            self.epoch_sync.request(now, node, &mut self.outbox);
+        }
+    }
+
+    /// Records that a peer has lost all its VIPs. If `is_incomplete`, its last changes to `records` have not arrived.
+    fn disconnect(&mut self, node: &NodeName, records: &Replica, reason: MoveReason, is_incomplete: bool) {
+        self.replicator.disconnect(node);
+        self.epoch_sync.disconnect(node);
+        for entry in records.vips().filter_map(|vip| records.get(vip)) {
+            let history = self.vips.edit_history(entry.vip);
+            history.note_loss(node, entry.epoch, reason);
+            if is_incomplete {
+                history.suspect_handover(node);
+            }
+            self.evict_if_full(entry.vip);
+        }
+        let failed_offers = self.handovers.offered_to(node, &self.vips);
+        self.vips.requeue(failed_offers);
+    }
+
+    /// Requests the peer's state that this node lacks, and sends the state that the peer lacks.
+    fn on_digest(&mut self, now: Time, from: &NodeName, digest: Digest) {
+        if let Some(peer) = self.peers.get_mut(from) {
+            peer.receive_digest(now, digest.table);
+            self.replicator
+                .request_missing(now, from, digest, peer.received());
+        }
+        self.replicator
+            .receive_ack(now, from, digest.have, &mut self.outbox);
+        // While gossip was blocked, this node may have stopped answering for VIPs that the peer also announced. Gossip
+        // works again, so the records can decide.
+        self.vips.requeue(self.planner.yielded_to(from));
+    }
+
+    fn on_profile(&mut self, now: Time, from: &NodeName, profile: Profile) {
+        self.replicator.queue_digest(from);
+        let Some(peer) = self.peers.get_mut(from) else {
+            return;
+        };
+        let is_ready = profile.stage == Stage::Ready;
+        let is_newer = peer.receive_profile(now, profile);
+        if !is_newer {
+            return;
+        }
+        self.on_candidates_change(now);
+        if is_ready {
+            rebalance::schedule(now, self.cluster.state(), &self.peers, &mut self.timers);
+            let candidates = Candidates::new(&self.cluster, &self.peers, &self.lifecycle);
+            self.vips.requeue_owned_if(|vip| candidates.can_be_displaced(vip));
+        }
+    }
+
+    /// Applies changes of a peer's records.
+    fn on_changes(&mut self, now: Time, from: &NodeName, changes: &Changes) {
+        self.replicator.queue_digest(from);
+        let Some(peer) = self.peers.get_mut(from) else {
+            return;
+        };
+        // The ranking of unowned VIPs depends on which VIPs the peers have only just taken. Records from the initial
+        // sync or a stall's backlog can be of any age, and do not count.
+        let is_recent = peer.was_synced() && !self.lifecycle.is_resuming();
+        for entry in peer.receive_changes(now, changes) {
+            let vip = entry.vip;
+            let state = entry.standing;
+            if is_recent && state.is_held() {
+                self.takeovers.note_taken(now, vip);
+            }
+            self.vips
+                .edit_history(vip)
+                .note_peer_entry(from, entry.epoch, state);
+            self.evict_if_full(vip);
+            // If the record beats this node's own, stop answering now. The queue of VIPs to reconcile may be long, and
+            // two nodes would answer meanwhile.
+            self.transitions().yield_to_winner(vip);
+        }
+    }
+
+    fn on_highest_epochs(&mut self, epochs: &[HighestEpoch]) {
+        for highest in epochs {
+            self.vips.merge_highest_epoch(highest);
+            self.evict_if_full(highest.vip);
+        }
+    }
+
+    /// Bounds the memory that a peer's records can use, by forgetting a VIP without claim or owner if too many are
+    /// known.
+    fn evict_if_full(&mut self, vip: IpAddr) {
+        if self.vips.evict_if_full(vip, self.cluster.state()) {
+            self.takeovers.forget_taken(vip);
+        }
+    }
+}

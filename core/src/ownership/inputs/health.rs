@@ -1,0 +1,82 @@
+//! Handles the findings of the speaker's health checks about this node and its peers.
+//!
+//! A changed finding *requeues* the VIPs that it may affect, and `reconcile` then applies the election's rules to them.
+//! For example, this node's switch port loses its VLAN. [`Ownership::set_cut_off`] stores the link and requeues every
+//! VIP. Reconciliation finds that this node is no longer a candidate for the VIPs on that link, and hands them over.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use crate::k8s::node::NodeName;
+use crate::net::address::Family;
+use crate::net::interface::IfIndex;
+use crate::ownership::Ownership;
+use crate::ownership::candidates::Candidates;
+use crate::ownership::election::waits::{self, PeerState};
+use crate::placement::stance::Stances;
+use crate::time::Time;
+
+impl Ownership {
+    /// Replaces this node's *stance* on each control plane VIP: whether it keeps the VIP even if a peer is healthier,
+    /// yields it to such a peer, or never takes it.
+    pub(crate) fn set_stances(&mut self, now: Time, stances: Stances) {
+        if self.cluster.stances != stances && !self.lifecycle.has_left() {
+            self.vips
+                .requeue(stances.keys().chain(self.cluster.stances.keys()).copied());
+            self.cluster.stances = stances;
+            self.takeovers.invalidate_ranking();
+            self.reconcile(now);
+        }
+    }
+
+    /// Replaces the links that do not reach their network, and the missing default routes. Their nodes stop being
+    /// candidates for the affected VIPs, unless no node does better.
+    pub(crate) fn set_cut_off(
+        &mut self,
+        now: Time,
+        links: BTreeSet<(NodeName, IfIndex)>,
+        routes: &BTreeSet<(NodeName, Family)>,
+    ) {
+        let has_changed = self.cluster.cut_off != links || self.cluster.missing_routes != *routes;
+        if has_changed && !self.lifecycle.has_left() {
+            self.cluster.cut_off = links;
+            self.cluster.missing_routes.clone_from(routes);
+            self.vips.requeue(self.cluster.state().claims.keys().copied());
+            self.takeovers.invalidate_ranking();
+            self.reconcile(now);
+        }
+    }
+
+    /// Replaces the nodes through which each VIP fails the address check, in which a peer connects as a client would.
+    /// They stop being candidates for that VIP, unless no node does better.
+    pub(crate) fn set_failed_checks(&mut self, now: Time, failed: BTreeMap<IpAddr, BTreeSet<NodeName>>) {
+        if self.cluster.failed_checks != failed && !self.lifecycle.has_left() {
+            self.vips
+                .requeue(failed.keys().chain(self.cluster.failed_checks.keys()).copied());
+            self.cluster.failed_checks = failed;
+            self.takeovers.invalidate_ranking();
+            self.reconcile(now);
+        }
+    }
+
+    /// Handles the grace periods that a peer asks for, and whether its kernel answers probes. They decide how long VIPs
+    /// wait for the peer after a failure. Call it whenever the speaker runs, and before the peer is reported down.
+    pub(crate) fn handle_peer_state(&mut self, now: Time, node: &NodeName, state: PeerState) {
+        let candidates = Candidates::new(&self.cluster, &self.peers, &self.lifecycle);
+        if waits::last_resort_awaits_restart(now, node, state, candidates) {
+            // This node is excluded or drained, and the peer's speaker is probably restarting. Keep counting the peer
+            // as available, so that this node does not take its VIPs.
+            self.cluster.substitutes.extend(now, node);
+        }
+        let has_changed = self.waits.set_peer(node, state);
+        if has_changed && !self.lifecycle.has_left() {
+            self.requeue_waiting();
+            self.reconcile(now);
+        }
+    }
+
+    /// Records that a peer has timed out while no other was heard, so this node may be the one that is cut off.
+    pub(crate) const fn suspect_isolation(&mut self) {
+        self.isolation.suspect();
+    }
+}
