@@ -5,12 +5,17 @@
 //! is one stage of one VIP: resolving it, or connecting to it. Checks run in *rounds* of 1.5 s, and each is due once per
 //! *cycle* of 30 s.
 //!
-//! For example, n1 owns a VIP and has lost its kube-proxy rules:
+//! For example, n1 owns a VIP that the datapath does not steer, and has lost its kube-proxy rules:
 //!
 //! 1. n1 asks n2 to send SYNs for the VIP to n1's MAC address. n2 reports that none was answered.
 //! 2. n1 repeats the check in every round, and has n2 send the same SYNs through n3. Those are accepted.
-//! 3. After eight such rounds, n1's verdict is `NotForwarded`. It tells its peers and ranks last, so the VIP moves.
-//! 4. n1 still checks itself once per cycle, and ranks normally again when the check passes.
+//! 3. After eight such rounds, n1's verdict is `NotForwarded`. It repeats that to its peers in every round. n1 stops
+//!    being a candidate for the VIP, except as a last resort, so the VIP moves.
+//! 4. n1 still checks itself once per cycle. When the check passes, n1 stops repeating the failure. Its peers forget
+//!    it about 10 s later, and n1 is a candidate again.
+//!
+//! Failed SYNs never move a steered VIP, because they go through kube-proxy while its clients go through the datapath.
+//! Unanswered ARP or NDP requests move steered VIPs too.
 //!
 //! `docs/address-check.md` describes what users see, and `docs/contributing/address-check.md` lists the rules.
 //!
@@ -119,14 +124,18 @@ pub struct WrongReply {
 pub(crate) struct AddressCheck {
     started_at: Time,
     next_round: Time,
+    /// The checks of this node, and their verdicts.
     rounds: Rounds,
+    /// The probes that this node sends, mostly for its peers' checks.
     prober: Prober,
     stand_ins: StandIns,
     silent_nodes: SilentNodes,
     /// The checks that fail through each peer, with the rounds since the peer last reported them. They do not age while
     /// the peer's speaker is down, so they survive its restart.
-    reported: BTreeMap<NodeName, BTreeMap<Check, u8>>,
+    peer_failures: BTreeMap<NodeName, BTreeMap<Check, u8>>,
+    /// Whether [`Self::poll_failures`] has something to return.
     failures_may_have_changed: bool,
+    /// The gossip messages to send, with their receivers.
     messages: VecDeque<(NodeName, Message)>,
     wrong_replies: Vec<WrongReply>,
 }
@@ -140,7 +149,7 @@ impl AddressCheck {
             prober: Prober::new(seed),
             stand_ins: StandIns::default(),
             silent_nodes: SilentNodes::default(),
-            reported: BTreeMap::new(),
+            peer_failures: BTreeMap::new(),
             failures_may_have_changed: false,
             messages: VecDeque::new(),
             wrong_replies: Vec::new(),
@@ -151,6 +160,7 @@ impl AddressCheck {
         self.rounds.findings()
     }
 
+    /// The VIPs for which this node answers a prober's ARP or NDP requests in place of the owner.
     pub(crate) fn stand_ins(&self) -> impl Iterator<Item = (IfIndex, IpAddr)> {
         self.stand_ins.addresses()
     }
@@ -160,6 +170,7 @@ impl AddressCheck {
         self.prober.resolving()
     }
 
+    /// Whether the pods of a node that is silent on the LAN still answer this node.
     pub(crate) fn reaches_pods_of(&self, node: &NodeName) -> bool {
         self.silent_nodes.reaches(node)
     }
@@ -174,14 +185,17 @@ impl AddressCheck {
         self.messages.pop_front()
     }
 
+    /// The next ARP or NDP frame to send.
     pub(crate) fn poll_resolution(&mut self) -> Option<(IfIndex, Frame)> {
         self.prober.resolutions.pop_front()
     }
 
+    /// The next Ethernet frame with a TCP segment to send.
     pub(crate) fn poll_segment(&mut self) -> Option<(IfIndex, Vec<u8>)> {
         self.prober.segments.pop_front()
     }
 
+    /// The next pod of a silent node to which the driver should send a SYN.
     pub(crate) fn poll_pod_probe(&mut self) -> Option<SocketAddr> {
         self.silent_nodes.probes.pop()
     }
@@ -197,7 +211,7 @@ impl AddressCheck {
         }
         self.failures_may_have_changed = false;
         let mut failures = BTreeMap::<_, BTreeSet<_>>::new();
-        for (peer, checks) in &self.reported {
+        for (peer, checks) in &self.peer_failures {
             for check in checks.keys() {
                 failures.entry(check.vip).or_default().insert(peer.clone());
             }
@@ -260,7 +274,7 @@ impl AddressCheck {
     }
 
     fn record_peer_failures(&mut self, peer: NodeName, checks: Vec<Check>) {
-        let ages = self.reported.entry(peer).or_default();
+        let ages = self.peer_failures.entry(peer).or_default();
         for check in checks {
             let is_new = ages.insert(check, 0).is_none();
             if is_new {
@@ -286,6 +300,7 @@ impl AddressCheck {
         self.stand_ins.expire(now);
         if self.next_round <= now {
             self.next_round = now + ROUND;
+            // During startup and while it resumes from a stall, this speaker does not know which VIPs it owns.
             if ownership.is_synced() && !ownership.is_resuming() {
                 self.wrong_replies = self.rounds.finish(ownership);
                 let requests = self.rounds.start(ownership);
@@ -326,11 +341,12 @@ impl AddressCheck {
         let own_failures = Vec::from_iter(self.rounds.failed());
         for (peer, _) in ownership.peer_interfaces() {
             send(peer, ownership.node(), &own_failures);
-            let Some(ages) = self.reported.get_mut(peer) else {
+            let Some(ages) = self.peer_failures.get_mut(peer) else {
                 continue;
             };
             let mut unrepeated = Vec::new();
             for (check, age) in ages.iter_mut() {
+                // Each report resets the age to 0, so this failure was not reported in the last round.
                 if *age > 0 {
                     unrepeated.push(*check);
                 }
@@ -340,8 +356,28 @@ impl AddressCheck {
             ages.retain(|_, age| *age < REPORT_LIFETIME_ROUNDS);
         }
         let is_known = |peer: &NodeName| ownership.macs_of(peer).is_some();
-        self.reported
+        self.peer_failures
             .retain(|peer, ages| !ages.is_empty() && is_known(peer));
         self.failures_may_have_changed = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::wire::Stage;
+    use super::*;
+    use crate::simulator::fixtures::mk_vip;
+
+    #[test]
+    fn own_failures_are_restored_only_in_the_first_seven_rounds() {
+        let failed = Check {
+            vip: mk_vip(0),
+            stage: Stage::Connect,
+        };
+        for (rounds, is_restored) in [(6, true), (7, false)] {
+            let mut check = AddressCheck::new(Time::ZERO, 0);
+            check.restore_own_failures(Time::ZERO + ROUND * rounds, vec![failed]);
+            assert_eq!(check.findings().contains_key(&failed.vip), is_restored);
+        }
     }
 }

@@ -11,17 +11,22 @@
 //! | `reachability` | Finds links that do not reach their network, and missing default routes |
 //! | [`crate::address_check`] | Has peers try each VIP as a client would |
 //!
+//! In a *stall*, the speaker's process does not run for a while. In a *pause*, its whole node is frozen, as for a VM
+//! snapshot. A *grace period* is how long peers wait for either to end before they take the node's VIPs. A *second
+//! network* has VIPs but carries no gossip.
+//!
 //! # Turns
 //!
-//! The speaker binary, the simulator and the traffic benchmark all drive a [`Speaker`]. After any input, when a
-//! socket is readable, and at [`Speaker::poll_timeout`], the driver runs a *turn*: it calls [`Speaker::begin_turn`]
-//! and executes each [`Output`] of [`Speaker::poll_output`] until there is none. A turn has a fixed order:
+//! The speaker binary, the simulator and the traffic benchmark each have a *driver*, which does the I/O for a
+//! [`Speaker`]. After any input, when a socket is readable, and at [`Speaker::poll_timeout`], the driver runs a *turn*:
+//! it calls [`Speaker::begin_turn`] and executes each [`Output`] of [`Speaker::poll_output`] until there is none.
+//! A turn has a fixed order:
 //!
 //! 1. Read the sockets, so that a queued reply does not count as a timeout.
 //! 2. Fire membership timers, then advance the last three components above, then fire ownership timers.
 //! 3. Start heartbeats if the plan has its first VIP, so that peers watch an owner before it answers.
 //! 4. Apply the plan.
-//! 5. Send ownership messages. The old owner stops answering when it receives the new record, so a handover
+//! 5. Send ownership messages. The old owner stops answering when it hears that this node owns the VIP, so a handover
 //!    would have a gap if this came before step 4.
 //!
 //! # Example
@@ -242,8 +247,9 @@ impl Speaker {
         self.reachability.set_gateways(gateways);
     }
 
-    /// Replaces the Services that the datapath steers. Their VIPs are taken over without a grace period, and
-    /// move to their pods while in use.
+    /// Replaces the Services that the datapath steers. Moving their VIPs breaks no connection, so those VIPs move to
+    /// their pods even while in use, and are taken over without a grace period. They do still wait for a silent node
+    /// that has all their pods.
     pub fn set_protection(&mut self, protection: Arc<Protection>) {
         self.ownership.set_protection(protection);
     }
@@ -253,7 +259,7 @@ impl Speaker {
         self.ownership.handle_asked(now, vip, from);
     }
 
-    /// Records another host that uses a VIP, or with `None` the end of a probe.
+    /// Records that another host uses a VIP. A `host` of `None` means that a round of probes for such hosts has ended.
     pub fn handle_conflicting_host(
         &mut self,
         now: Time,
@@ -311,7 +317,7 @@ impl Speaker {
         }
     }
 
-    /// The next result for [`Self::handle_wrong_reply`]. Pass them all before a turn.
+    /// The next VIP that a peer could not resolve to this node. Pass them all to [`Self::handle_wrong_reply`] before a turn.
     pub fn poll_wrong_reply(&mut self) -> Option<WrongReply> {
         self.check.as_mut()?.poll_wrong_reply()
     }
@@ -437,6 +443,7 @@ impl Speaker {
     ///
     /// Peers may have taken over, so the speaker emits [`Output::Suspend`], and no plan until it has synced again.
     pub fn handle_stall(&mut self, now: Time) {
+        // Keep the announcements, but drop the plan's probes, whose replies may have been missed.
         self.plan = Arc::new(Plan {
             announcements: self.plan.announcements.clone(),
             ..Plan::default()
@@ -447,6 +454,7 @@ impl Speaker {
         if let Some(check) = &mut self.check {
             check.handle_stall();
         }
+        // Despite their names, both methods handle any stall.
         self.membership.handle_pause(now);
         self.ownership.handle_pause(now);
     }
@@ -601,7 +609,8 @@ impl Speaker {
         let Some(check) = &mut self.check else {
             return;
         };
-        // A round's failures apply in the next turn, when the peers have been told and this node has logged them.
+        // Poll before `advance`, so that a new failure reaches the election one turn after it is found. By the time that
+        // the VIP moves, the peers have then been told of the failure, and the driver has logged it.
         if let Some(failures) = check.poll_failures(self.ownership.node()) {
             self.ownership.set_failed_checks(now, failures);
         }
@@ -654,6 +663,7 @@ impl Speaker {
                     .peers
                     .handle_down(clock(), &name, boot, departure, &self.membership);
                 if matches!(loss, Some(Loss::Unconfirmed { .. })) {
+                    // No other peer is heard either, so this node may be the one that is cut off.
                     self.ownership.suspect_isolation();
                 }
                 let node = name.clone();
@@ -707,6 +717,7 @@ impl Speaker {
         match effect {
             Effect::Send { to, message } => {
                 self.report_handover(&to, &message);
+                // An offer asks the peer to take over VIPs, so the peer should reply promptly.
                 if matches!(message, Message::Offers(_)) {
                     self.membership.expect_reply(&to, clock());
                 }
@@ -731,6 +742,7 @@ impl Speaker {
         }
     }
 
+    /// If `message` offers VIPs for a handover, tells the driver that `peer` may announce them too for a moment.
     fn report_handover(&mut self, peer: &NodeName, message: &Message) {
         if let Message::Offers(offers) = message {
             let vips = offers.iter().map(|offer| offer.vip);

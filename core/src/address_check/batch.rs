@@ -1,4 +1,7 @@
 //! Numbers the probes of one round, packs them into requests to the probers, and collects their outcomes.
+//!
+//! In each *round* (1.5 s) of the address check, this speaker asks other nodes, the *probers*, to try its VIPs by ARP, NDP
+//! or TCP. A [`Task`] is one such probe together with its prober.
 
 use super::probe_set::Task;
 use super::wire::{Answer, Message, Outcome, PER_MESSAGE};

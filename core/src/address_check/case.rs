@@ -1,10 +1,13 @@
 //! Turns the rounds of one failing check into a verdict about this node.
 //!
+//! In a *check*, a peer (the *prober*) resolves a VIP to this node, or connects to the VIP through this node. That probe
+//! is the *test*. A *comparison* adds probes that explain a failed test, such as the same probe through another node.
+//!
 //! A *case* opens with the first round in which a check does not pass, and closes when the check passes again. A check
 //! normally runs once per *cycle* (30 s). While its evidence differs from the verdict, the case is under *review*, and
 //! the check runs in every *round* (1.5 s).
 //!
-//! For example, a test fails (`Suspect`), which opens a case and starts a review. The next eight rounds each find
+//! For example, a test fails without a comparison (`Suspect`), which opens a case and starts a review. The next eight rounds each find
 //! `NotForwarded`, so the state becomes `Failed` and the review ends. The first later cycle that passes closes the case.
 
 use super::Finding;
@@ -53,7 +56,7 @@ enum State {
     /// There is no verdict yet.
     #[default]
     Confirming,
-    /// `Unanswered` or `NotForwarded`: the finding is reported, and the VIP moves away from this node.
+    /// `Unanswered` (ARP or NDP) or `NotForwarded` (TCP): the finding is reported, and the VIP moves away from this node.
     Failed(Failure),
     /// The check has failed, and has been unable to run for `cycles`. The VIP stays away, but nothing is reported.
     Suspended { failure: Failure, cycles: u8 },
@@ -268,7 +271,8 @@ impl Case {
         self.record_pass()
     }
 
-    /// A prober did not reply, so the next peer probes. Most cases retry in the next round.
+    /// A prober did not reply, so the next peer probes. The check repeats in the next round, unless its rate is being
+    /// kept low: an `Unanswered` check broadcasts, and an inconclusive check that is not under review is backing off.
     fn record_missing_outcome(&mut self) {
         self.prober_index += 1;
         let can_wait_for_next_cycle = match self.reason() {
@@ -417,8 +421,8 @@ fn rounds_to_confirm(reason: Reason, is_network_filtered: bool) -> u8 {
     ROUNDS_TO_CONFIRM
 }
 
-/// Adopts the latest port and node only for a closed port, or if the verdict names no port. Other details vary with
-/// the prober and the sampled pods, and each change would cost a write to the API server.
+/// Updates the failing port and the passing node that a verdict names, but only for `PortClosed` or if it names no port.
+/// In other verdicts, both vary with the prober and the sampled pods, and each change would cost a write to the API server.
 fn update_details(verdict: &mut Finding, latest: Finding) {
     if verdict.reason == Reason::PortClosed || verdict.port.is_none() {
         *verdict = latest;

@@ -1,5 +1,7 @@
 //! What the address check leaves out, and why.
 //!
+//! In the address check, a peer resolves each VIP by ARP or NDP, and sends TCP SYNs through its owner.
+//!
 //! A NodeState lists only the addresses that have not passed. An address that is not listed has therefore either
 //! passed or been skipped. The plugin tells the two apart with the same rules by which the speakers skip.
 

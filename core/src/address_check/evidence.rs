@@ -1,8 +1,15 @@
 //! Interprets the outcomes of one check's probes in one round.
 //!
+//! In the address check, a peer (the *prober*) resolves a VIP by ARP or NDP, or opens TCP connections to it.
 //! The *test* goes to the VIP through this node, and the *control* goes there through another candidate. This node is
 //! blamed only if the test fails where the control passes, and the other probes of the [`Comparison`] rule out every
 //! other cause. One round proves little, so `case` waits until several agree.
+//!
+//! Those other probes go to this node's own address (*link probes*), its pods (*pod probes*) and its kubelet (the *loss
+//! probe*, which measures packet loss). A round has a comparison only after an earlier test has failed.
+//!
+//! For example, 5 of the test's 16 connections get no answer, all 16 of the control's are accepted, and the prober reaches
+//! this node and its pods. The round finds `PartlyForwarded`. Had the control lost some too, it would be inconclusive.
 
 use super::Finding;
 use super::batch::Batch;
@@ -57,8 +64,10 @@ pub(super) fn judge(probes: &ProbeSet, batch: &Batch) -> Evidence {
         return Evidence::Found(with_passing_node(finding, comparison));
     }
     if !has_suspicious_retries {
+        // Only one connection failed where the control passed, which may be chance.
         return Evidence::Suspect;
     }
+    // Only the retransmissions remain to be explained: either this node drops SYNs, or the network loses packets.
     if may_blame && rules_out_packet_loss(comparison, batch) {
         let first_port = probes.test.probe.ports.first().copied();
         let finding = Finding::on_port(Reason::PartlyForwarded, first_port);
@@ -79,6 +88,7 @@ fn has_suspicious_retries(probes: &ProbeSet, batch: &Batch) -> bool {
 /// Whether a difference between the test and the control would be this node's fault.
 fn may_blame_this_node(test: &[Answer], comparison: &Comparison, batch: &Batch) -> bool {
     if !comparison.represents_clients {
+        // Clients may not see the same failure, for example because the datapath steers them but not the probes.
         return false;
     }
     if test.contains(&Answer::Unknown) {

@@ -1,7 +1,11 @@
-//! Limits the traffic of the address check.
+//! Limits the traffic of the address check, in which peers resolve this node's VIPs by ARP or NDP and connect to them.
 //!
 //! The check works in *rounds* of 1.5 s. [`Rotation`] spreads the routine checks over the rounds of a *cycle*, in which
-//! each VIP is checked once. [`ReviewBudget`] limits the checks that repeat in every round because they await a verdict.
+//! each VIP is checked once. A check that fails comes under *review*: it repeats in every round until there is a verdict.
+//! [`ReviewBudget`] limits those repetitions.
+//!
+//! For example, with a cycle of 20 rounds, a node with 40 VIPs checks two per round. A node with one VIP checks it in
+//! every 20th round, so the first check comes only after 30 s.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -19,7 +23,8 @@ const MAX_REVIEW_CONNECTIONS: usize = 512;
 
 /// The length of a cycle in rounds, for a cluster with `claims` VIPs.
 pub(super) fn rounds_per_cycle(claims: usize, conflict_lifetime: Duration) -> usize {
-    // The record of a conflicting host must not expire between two checks.
+    // The check also finds other hosts that answer for a VIP. The election forgets such a host after `conflict_lifetime`,
+    // so each VIP must be checked several times within that period.
     let shortest_cycle = CYCLE.min(conflict_lifetime / 3);
     let fewest_rounds = shortest_cycle.div_duration_f32(ROUND) as usize;
     fewest_rounds.max(claims.div_ceil(VIPS_PER_ROUND)).max(1)
@@ -30,7 +35,7 @@ pub(super) fn rounds_per_cycle(claims: usize, conflict_lifetime: Duration) -> us
 pub(super) struct Rotation {
     /// The VIP that was due last.
     cursor: Option<IpAddr>,
-    /// The remainder of dividing the VIPs by the rounds of a cycle, which carries over to the next round.
+    /// The credits that [`Self::next_vips`] has left over from earlier rounds.
     remainder: usize,
 }
 
@@ -42,6 +47,7 @@ impl Rotation {
         rounds_per_cycle: usize,
         first_from: impl Fn(Bound<IpAddr>) -> Option<IpAddr>,
     ) -> Vec<IpAddr> {
+        // Each round earns `vip_count` credits, and checking one VIP costs `rounds_per_cycle`.
         let total = self.remainder + vip_count;
         let due_count = VIPS_PER_ROUND.min(total / rounds_per_cycle);
         self.remainder = total % rounds_per_cycle;

@@ -1,5 +1,8 @@
 //! Chooses the probes that one check sends in one round.
 //!
+//! A *check* either resolves a VIP by ARP or NDP (the stage `Resolve`), or connects to it by TCP (`Connect`). It runs in
+//! *rounds* of 1.5 s, and shows whether clients can use the VIP through this node.
+//!
 //! Every round has a *test*, which a peer (the *prober*) sends to the VIP through this node. After a test has failed,
 //! the next rounds add a *comparison*: the other probes below, each of which rules out a cause outside this node.
 //!
@@ -22,7 +25,8 @@ use crate::net::interface::{IfIndex, Interface};
 use crate::ownership::Ownership;
 use crate::placement::check_target::CheckTarget;
 
-/// The connections that sample a VIP with several pods. They miss one pod of three in 0.15% of the rounds.
+/// How many connections test a VIP with several pods. Each goes to a random pod, so with three pods, a broken one is
+/// missed in 0.15% of the rounds.
 const SAMPLE_SIZE: usize = 16;
 
 /// The port of the loss probe. Firewalls leave the kubelet's port open between nodes.
@@ -50,6 +54,13 @@ pub(super) struct ProbeSet {
     pub(super) has_several_pods: bool,
     /// The requests to the nodes that must answer ARP or NDP for the VIP, although they do not own it.
     pub(super) stand_in_requests: Vec<(NodeName, Message)>,
+}
+
+/// Which probes a [`ProbeSet`] should have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Extent {
+    TestOnly,
+    WithComparison,
 }
 
 /// The probes that explain a failed test.
@@ -132,9 +143,10 @@ impl<'a> RunnableCheck<'a> {
     pub(super) fn probes(
         self,
         prober_index: usize,
-        with_comparison: bool,
+        extent: Extent,
         ownership: &Ownership,
     ) -> Option<ProbeSet> {
+        let with_comparison = extent == Extent::WithComparison;
         let peers = ownership.check_peers(self.vip, self.local.link);
         let mut peers = Vec::from_iter(peers.into_iter().map(|(node, link)| Attachment { node, link }));
         let prober_position = prober_index.checked_rem(peers.len())?;
@@ -182,6 +194,7 @@ impl<'a> RunnableCheck<'a> {
                 comparison.loss_probe = Some(test_path.task(own_address, &[KUBELET_PORT], 2 * SAMPLE_SIZE));
             }
             let is_steered = ownership.is_steered(self.vip);
+            // The test always comes from a peer, so a control from this node has another source address.
             let has_two_probers = control_path.is_some_and(|path| path.from.node == self.local.node);
             comparison.represents_clients =
                 represents_clients(target, is_steered, has_several_pods, has_two_probers);
@@ -314,7 +327,8 @@ impl ProbeSet {
         std::iter::once(&self.test).chain(self.comparison.iter().flat_map(Comparison::tasks))
     }
 
-    /// The number of connections that the test and a control open. The control counts even if there is none.
+    /// The number of connections that the test and a control open. This is an estimate for rate limiting, so it
+    /// assumes a control even if there is none.
     pub(super) fn connections(&self) -> usize {
         2 * self.test.probe.ports.len() * usize::from(self.test.probe.per_port)
     }
@@ -333,7 +347,11 @@ impl Comparison {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::simulator::fixtures::{mk_interface, mk_node};
+    use crate::k8s::node::Boot;
+    use crate::ownership::{Config, Timing};
+    use crate::placement::pods::Pods;
+    use crate::simulator::fixtures::{mk_interface, mk_node, mk_vip};
+    use crate::time::Time;
 
     #[test]
     fn several_pods_are_sampled_and_a_comparison_samples_each_port() {
@@ -380,5 +398,29 @@ mod tests {
         assert!(!represents_clients(&target, true, false, false));
         assert!(!represents_clients(&target, false, true, false));
         assert!(!represents_clients(&target, false, false, true));
+    }
+
+    #[test]
+    fn tcp_is_checked_only_with_a_port_and_current_endpoints() {
+        for (ports, is_outdated, is_checked) in [
+            (vec![80], false, true),
+            (vec![80], true, false),
+            (vec![], false, false),
+        ] {
+            let config = Config {
+                node: mk_node(0),
+                boot: Boot(1),
+                timing: Timing::default(),
+            };
+            let mut ownership = Ownership::new(config, Time::ZERO);
+            let target = CheckTarget {
+                ports,
+                ..CheckTarget::default()
+            };
+            let mut pods = Pods::default().outdated(is_outdated);
+            pods.set_target(mk_vip(0), target);
+            ownership.set_pods(Time::ZERO, pods.into());
+            assert_eq!(connect_target(mk_vip(0), &ownership).is_some(), is_checked);
+        }
     }
 }

@@ -3,6 +3,9 @@
 //! A probe either resolves an address by ARP or NDP, or sends TCP SYNs for it to the MAC address of the node under test.
 //! For example, n1 requests two connections to a VIP's port 80. This node sends both SYNs to n1, and gets one SYN-ACK,
 //! which it answers with a reset. It repeats the other SYN four times, and then reports `[Accepted, Silent]`.
+//!
+//! The node under test, whose MAC address is `Probe::via`, need not own the VIP. A speaker also has other candidates tested
+//! for comparison, and keeps testing its own node after a failure has moved the VIP away.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -22,7 +25,7 @@ use crate::wire::ethernet::EthernetFrame;
 use crate::wire::neighbor::{self, Reply};
 use crate::wire::tcp::{ACK, RST, SYN, Segment};
 
-/// How often an unanswered SYN is sent. Packet loss rarely explains five in a row.
+/// How many times a SYN is sent before its connection counts as unanswered. Random loss rarely drops all five copies.
 const MAX_TRIES: u8 = 5;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -32,7 +35,7 @@ const MAX_REQUESTS: usize = 64;
 #[derive(Debug)]
 pub(super) struct Prober {
     rng: StdRng,
-    /// The upper 16 bits of every sequence number.
+    /// The upper 16 bits of every TCP sequence number, by which the socket's filter recognizes answers.
     tag: u16,
     last_source_port: u16,
     requests: Vec<Request>,
@@ -51,6 +54,7 @@ struct Request {
     runs: Vec<Run>,
     /// How many transmissions have been due so far.
     tries: u8,
+    /// When to transmit next, or to report the outcomes. A new request is due at once.
     due: Time,
 }
 
@@ -59,9 +63,11 @@ struct Request {
 struct Run {
     probe: Probe,
     source_mac: MacAddress,
+    /// `None` if the link has no usable address in the destination's IP family.
     source_ip: Option<IpAddr>,
     /// One SYN per connection, in the order of the outcome's answers.
     syns: Vec<Segment>,
+    /// The answers so far. Each is `Silent` until a reply arrives, or `Unknown` if this node cannot find it out.
     outcome: Outcome,
 }
 
@@ -164,19 +170,20 @@ impl Prober {
     }
 
     fn transmit(&mut self, now: Time, ownership: &Ownership) {
-        let mut resolved = BTreeSet::new();
+        let mut already_asked = BTreeSet::new();
         for request in self.requests.iter_mut().filter(|request| request.due <= now) {
             for run in request.runs.iter_mut().filter(|run| run.awaits_answer()) {
                 let link = run.probe.link;
                 if run.probe.is_resolution() {
                     // Switches limit the rate of ARP, so skip every other try, and ask for each address only once.
-                    if request.tries.is_multiple_of(2) && resolved.insert((link, run.probe.address)) {
+                    if request.tries.is_multiple_of(2) && already_asked.insert((link, run.probe.address)) {
                         self.resolutions
                             .push_back((link, run.resolution(request.tries, ownership)));
                     }
                     continue;
                 }
                 if request.tries == 1 {
+                    // This is the first retransmission. Count the connections that need it.
                     run.outcome.retried = run.unanswered_syns().count() as u8;
                 }
                 for syn in run.unanswered_syns() {
@@ -264,7 +271,7 @@ impl Run {
         request.frame()
     }
 
-    /// Records an ARP or NDP reply. Any MAC address of the node under test passes.
+    /// Records an ARP or NDP reply. The probe passes if the reply names any interface of the node under test.
     fn handle_reply(&mut self, reply: Reply, ownership: &Ownership) {
         if !self.probe.is_resolution() || self.probe.address != reply.address {
             return;
@@ -273,11 +280,19 @@ impl Run {
         if replying_node.is_some() && replying_node == ownership.node_with_mac(self.probe.via) {
             self.outcome.answers.fill(Answer::Accepted);
         } else if !reply.may_be_proxy_arp {
+            // Another host uses the address. A router that answers by proxy ARP would not be such a conflict.
             self.outcome.other = Some(reply.advertised_mac);
         }
     }
 
     /// Records a connection's first answer. Returns the reset to send if the segment is a SYN-ACK.
+    ///
+    /// The segment is either a reply to one of this probe's SYNs, or that SYN itself, forwarded back to this node.
+    ///
+    /// A tested node whose service proxy has no rule for the VIP acts as a plain router, and passes the SYN to the VIP's
+    /// owner. The owner may accept the connection, but the tested node has failed, so the answer must stay `Silent`.
+    /// If the owner is this node, that detour shows as the SYN returning with the VIP still as its destination. If the
+    /// owner is a third node, it shows as a reply from that node's MAC address.
     fn handle_segment(
         &mut self,
         from: MacAddress,
@@ -289,9 +304,8 @@ impl Run {
         let (syn, answer) =
             unanswered.find(|(syn, _)| is_answer_to(segment, syn) || is_copy_of(segment, syn))?;
 
-        // A tested node that has no rule for the VIP routes the SYN on to the VIP's owner. That is a failure, so the
-        // connection stays `Silent` whatever the owner does with the SYN.
         let tested_node = ownership.node_with_mac(self.probe.via);
+        // The VIP's owner, unless that is the tested node.
         let other_owner = ownership
             .owner_of(self.probe.address)
             .filter(|owner| Some(*owner) != tested_node);
@@ -300,8 +314,8 @@ impl Run {
             let was_routed_to_owner =
                 other_owner == Some(ownership.node()) && segment.destination == syn.destination;
             if !was_routed_to_owner {
-                // The SYN was forwarded to a pod on this node. With direct server return, that pod cannot answer this
-                // node's own address.
+                // The tested node chose a pod on this node, and kept the SYN's source address (direct server return).
+                // That source is this node's own address, so no reply will arrive over the LAN even if all is well.
                 *answer = Answer::Unknown;
             }
             return None;

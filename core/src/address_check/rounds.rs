@@ -1,8 +1,15 @@
 //! Decides which of this node's checks run in each round, and records their results.
 //!
-//! A *check* is one stage of one VIP: resolving it, or connecting to it. A check that does not pass has a [`Case`].
+//! A *check* is one stage of one VIP: a peer (the *prober*) resolves it by ARP or NDP, or connects to it through this node.
+//! That probe is the *test*. A check that does not pass has a [`Case`], which is *under review* while it collects evidence
+//! for a verdict. A *comparison* supplies that evidence, mainly by sending the same probe through another node.
+//!
 //! Every 1.5 s, [`Rounds::finish`] judges the last round and [`Rounds::start`] starts the next. A round first repeats the
-//! checks whose cases are under review, and then adds the VIPs that are due for their routine check.
+//! checks under review, and then adds the VIPs that are due for their routine check.
+//!
+//! For example, a VIP's routine `Connect` check fails, so `finish` opens a case. `start` repeats the check in the next eight
+//! rounds, which confirm the failure, and the VIP moves to another node. It still gets its routine `Connect` check here,
+//! and the first pass closes the case.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +20,7 @@ use super::batch::Batch;
 use super::case::{Case, Disposition, Scope};
 use super::evidence::{self, Evidence};
 use super::pacing::{self, ReviewBudget, Rotation};
-use super::probe_set::{Network, ProbeSet, RunnableCheck};
+use super::probe_set::{Extent, Network, ProbeSet, RunnableCheck};
 use super::wire::{Check, Message, Outcome, Stage};
 use super::{Finding, WrongReply};
 use crate::k8s::node::NodeName;
@@ -82,7 +89,8 @@ impl Rounds {
         self.start_routine_checks(ownership);
         self.batch.start(self.running.values().flat_map(ProbeSet::tasks));
 
-        // The stand-ins are told first, so that they are ready when the probes arrive.
+        // A node that must answer ARP or NDP for a VIP that it does not own is a stand-in. The stand-ins are told first,
+        // so that they are ready when the probes arrive.
         let mut requests = Vec::new();
         for probes in self.running.values_mut() {
             requests.append(&mut probes.stand_in_requests);
@@ -159,23 +167,32 @@ impl Rounds {
         };
         let Some(case) = self.cases.get_mut(&check) else {
             // A check that has been passing needs only the test, from the first prober.
-            let probes = runnable.probes(0, false, ownership);
+            let probes = runnable.probes(0, Extent::TestOnly, ownership);
             if probes.is_none() {
                 self.report_lack_of_probers(check, ownership);
             }
             return probes;
         };
         match case.resume(runnable.target_hash()) {
-            Scope::Full => runnable.probes(case.prober_index(), case.needs_comparison(), ownership),
+            Scope::Full => {
+                let extent = if case.needs_comparison() {
+                    Extent::WithComparison
+                } else {
+                    Extent::TestOnly
+                };
+                runnable.probes(case.prober_index(), extent, ownership)
+            }
             Scope::OpenPortOnly => {
+                // The check was inconclusive and is backing off. Meanwhile, watch one port that is known to work.
                 let open_port = case.open_port?;
-                let mut probes = runnable.probes(case.prober_index(), false, ownership)?;
+                let mut probes = runnable.probes(case.prober_index(), Extent::TestOnly, ownership)?;
                 probes.test.probe.ports = vec![open_port];
                 Some(probes)
             }
         }
     }
 
+    /// Tells a check's case, if it has one, that the check cannot run at present.
     fn suspend(&mut self, check: Check) {
         let Some(case) = self.cases.get_mut(&check) else {
             return;
@@ -192,7 +209,8 @@ impl Rounds {
             return;
         }
         if speakers < ownership.cluster_state().nodes.len() {
-            // A prober may only be down for a while, which is not worth a write to the API server.
+            // Some node has no live speaker, and may be able to probe once it is back. Reporting such a passing state
+            // is not worth a write to the API server.
             return;
         }
         self.cases
@@ -206,8 +224,9 @@ impl Rounds {
         for (check, probes) in std::mem::take(&mut self.running) {
             let evidence = evidence::judge(&probes, &self.batch);
             let is_unanswered = if is_control_plane_vip(check.vip, ownership) {
-                // This VIP gets no case, so a failed test is reported at once and moves nothing. A comparison would need
-                // a stand-in, whose reply would mislead the prober: nodes are clients of this VIP.
+                // A comparison makes a second node answer the prober's ARP or NDP request. Nodes are themselves clients
+                // of the control plane VIP, so the prober's kernel could then send its API traffic to the wrong node.
+                // This VIP therefore gets no case: a failed test (`Suspect`) is reported at once, and moves nothing.
                 evidence == Evidence::Suspect
             } else {
                 let is_network_filtered = !filtered.is_empty()
@@ -242,7 +261,7 @@ impl Rounds {
     /// A host other than this node that answered the test's ARP or NDP request.
     fn other_host(&self, probes: &ProbeSet) -> Option<MacAddress> {
         if probes.comparison.is_some() {
-            // The control's node was asked to answer too.
+            // The comparison asks a second node to answer, so another reply is no conflict.
             return None;
         }
         self.batch.outcome(&probes.test)?.other
@@ -273,7 +292,7 @@ fn network_of(check: Check, ownership: &Ownership) -> Option<Network> {
     RunnableCheck::new(check, ownership).map(RunnableCheck::network)
 }
 
-/// The control plane VIP is recognized by its stance, which is the driver's own decision whether to own a VIP.
+/// Only the control plane VIP has a *stance*: an instruction to the election to keep, yield or abstain from a VIP.
 fn is_control_plane_vip(vip: IpAddr, ownership: &Ownership) -> bool {
     ownership.has_stance(vip)
 }

@@ -1,8 +1,8 @@
 //! Finds out whether this node still reaches the pods of a node that is silent on the LAN, as over a second network.
 //!
 //! A VIP whose pods are all on a silent node waits for that node, because a takeover would normally serve nobody. If the
-//! pods answer, the wait is pointless. This node therefore sends them a SYN in each round of the address check. The SYNs
-//! go through its own IP stack, because no peer may be left to send them.
+//! pods answer, the wait is pointless. This node therefore sends them a SYN in each 1.5 s round of the address check. The SYNs
+//! go through its own IP stack, because there may be no live peer to send them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -37,7 +37,8 @@ struct Node {
 impl SilentNodes {
     /// Probes one pod of each VIP that waits for a silent node.
     pub(super) fn start_round(&mut self, ownership: &Ownership) {
-        // Forget the nodes that are back, and restart the count of those whose pods did not answer.
+        // Keep only the silent nodes whose pods answered in the last round. The loop below adds the other silent nodes
+        // again, with a count of zero.
         self.nodes
             .retain(|name, node| node.awaited.is_empty() && !ownership.is_live(name));
         let waits = ownership

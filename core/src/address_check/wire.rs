@@ -1,6 +1,6 @@
 //! The gossip messages of the address check, with which a speaker asks a peer (the *prober*) to try its VIPs.
 //!
-//! No message is acknowledged, because each is repeated or superseded in the next round.
+//! No message is acknowledged, because each is repeated or superseded in the next round of checks, 1.5 s later.
 
 use std::net::IpAddr;
 
@@ -86,6 +86,7 @@ pub(super) enum Answer {
     Unknown,
 }
 
+// `struct X for Y` declares the wire layout `X` of the type `Y`, and conversions between them. Fields are encoded in order.
 wire_types! {
     enum Data for Message {
         Probes { first: u32, probes: Vec<ProbeData> },

@@ -3,6 +3,9 @@
 //!
 //! For example, n1's BGP session comes up, so n1 sends version 7 of its advisory. The datagram is lost, and n1 repeats it
 //! after 50 ms. n2 then replies with `ack: 7`, and nothing more is sent until the content changes or n2 rejoins.
+//!
+//! A *grace period* is how long peers wait for a silent speaker before they take its VIPs. A *pause* is a freeze of a whole
+//! node, which that node's own clock may not show. A *boot* is one run of a speaker.
 
 mod wire;
 
@@ -29,10 +32,11 @@ pub(super) struct Advisories {
     peers: BTreeMap<NodeName, Peer>,
 }
 
-/// What every peer is told. Peers assume the default, so that alone is never sent.
+/// What every peer is told. Peers assume the default (no grace periods and no BGP), so it needs no advisory.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Content {
     periods: Periods,
+    /// This speaker's BGP metric and sessions; `None` without BGP.
     report: Option<Report>,
 }
 
@@ -41,9 +45,13 @@ struct Content {
 struct Peer {
     boot: Boot,
     is_up: bool,
-    /// The version of the peer's last advisory; 0 if it has only acknowledged, and `None` if it has sent nothing.
-    received: Option<u32>,
-    owes_ack: bool,
+    /// Whether the peer has sent an advisory or an acknowledgment, which shows that its release knows advisories.
+    supports_advisories: bool,
+    /// The highest version received from the peer. Versions start at 1.
+    received_version: u32,
+    /// Whether this speaker has yet to acknowledge the peer's last advisory.
+    is_ack_due: bool,
+    /// This speaker's advisory, until the peer acknowledges it.
     unacknowledged: Option<Delivery>,
     /// The start of a pause of the peer, until it has acknowledged the report.
     paused_at: Option<Time>,
@@ -117,8 +125,9 @@ impl Advisories {
         advisory: Advisory,
     ) -> Option<Advisory> {
         let peer = self.peers.get_mut(from).filter(|peer| peer.boot == boot)?;
-        let received = peer.received.get_or_insert(0);
+        peer.supports_advisories = true;
         if advisory.to != own_boot {
+            // The message was meant for another run of this speaker.
             return None;
         }
         if peer
@@ -128,12 +137,13 @@ impl Advisories {
             peer.unacknowledged = None;
             peer.paused_at = None;
         }
+        // A message without a version is only an acknowledgment.
         let version = advisory.version?;
-        peer.owes_ack = true;
-        if version <= *received {
+        peer.is_ack_due = true;
+        if version <= peer.received_version {
             return None;
         }
-        *received = version;
+        peer.received_version = version;
         Some(advisory)
     }
 
@@ -149,7 +159,7 @@ impl Advisories {
     /// Whether a peer runs a release without advisories; `None` until that is known for its current boot.
     pub(super) fn is_legacy(&self, node: &NodeName) -> Option<bool> {
         let peer = self.peers.get(node)?;
-        if peer.received.is_some() {
+        if peer.supports_advisories {
             return Some(false);
         }
         let delivery = peer.unacknowledged?;
@@ -179,13 +189,13 @@ impl Peer {
     /// The advisory to send, if a copy or an acknowledgment is due.
     fn poll(&mut self, now: Time, content: &Content) -> Option<Advisory> {
         let version = self.take_due_copy(now);
-        if version.is_none() && !self.owes_ack {
+        if version.is_none() && !self.is_ack_due {
             return None;
         }
-        self.owes_ack = false;
+        self.is_ack_due = false;
         Some(Advisory {
             to: self.boot,
-            ack: self.received.unwrap_or(0),
+            ack: self.received_version,
             version,
             periods: content.periods.clone(),
             report: content.report,

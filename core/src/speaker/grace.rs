@@ -10,8 +10,8 @@
 //! 2. n1 returns with the same boot ID, so its speaker has not restarted. n2 reports the pause to n1.
 //! 3. For the next 28 days, n1 asks its peers to wait even if its kernel is silent.
 //!
-//! A peer reports a pause only if another member answered while it probed, or if it has no other peer. Neither side
-//! counts a silence during which its own links changed.
+//! A network fault looks like a pause. n2 therefore reports one only if it heard a third node during n1's silence, or if
+//! there is no third node. Both n1 and n2 also ignore a silence during which their own links changed.
 
 mod kernel;
 
@@ -61,6 +61,7 @@ pub(super) struct Grace {
     /// The age of a pause that the driver has yet to store.
     new_pause: Option<Duration>,
     peers: BTreeMap<NodeName, Peer>,
+    /// The ARP and NDP requests to send to peers' kernels.
     probes: VecDeque<(IfIndex, Frame)>,
 }
 
@@ -78,22 +79,24 @@ pub(super) struct Periods {
 /// How a peer has gone.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Loss {
+    /// The peer's speaker said that it was exiting.
     Left,
+    /// The peer has timed out.
     Failed,
     /// The peer has timed out, but until this time it is as likely that this node is cut off.
-    Unconfirmed {
-        until: Time,
-    },
+    Unconfirmed { until: Time },
 }
 
 #[derive(Debug, Default)]
 struct Peer {
+    /// Identifies the latest run of the peer's speaker. It rises with each restart.
     boot: Boot,
     presence: Presence,
     periods: Periods,
     /// Whether `periods` came from an earlier boot of the peer, whose VIPs may still be waiting.
     has_inherited_periods: bool,
     probe: Option<KernelProbe>,
+    /// The summary of the other fields that the election gets.
     state: PeerState,
 }
 
@@ -239,8 +242,10 @@ impl Grace {
         })
     }
 
-    /// Whether a peer's timeout may be this node's own fault: it hears no member, and either should hear others or is
-    /// known to pause.
+    /// Whether a peer's timeout may be this node's own fault: it has not just heard any other peer either.
+    ///
+    /// That silence means something only if there was another peer to hear. Without one, as in a cluster of two, this
+    /// node doubts itself only if it has paused before.
     fn may_be_isolated(&self, now: Time, lost_peer: &NodeName, membership: &Membership) -> bool {
         if !self.is_enabled {
             return false;
@@ -267,8 +272,9 @@ impl Grace {
             // A link changed during the silence, so this node was unplugged rather than paused.
             return;
         }
-        // The reported pause began at `now - age`, and the remembered one at `until - PAUSE_MEMORY`. The comparison adds
-        // instead, because either time may lie before the clock's origin.
+        // Several peers report the same pause, so ignore one that did not begin clearly after the remembered pause:
+        // `now - age < (until - PAUSE_MEMORY) + SAME_PAUSE`. The terms are rearranged to avoid subtraction, because
+        // either start may lie before the clock's origin.
         let is_known = |until: Time| now + PAUSE_MEMORY < until + age + SAME_PAUSE;
         if self.remembers_pause_until.is_some_and(is_known) {
             return;
@@ -289,7 +295,8 @@ impl Grace {
             if probe.address() != reply.address {
                 continue;
             }
-            // The probed MAC counts too, because a peer that exited while this speaker started may have published none.
+            // The reply must come from one of the MAC addresses that the peer has gossiped, or from the probed one. The
+            // gossiped list may be missing if the peer exited while this speaker was starting.
             let is_published = ownership
                 .macs_of(node)
                 .is_some_and(|macs| macs.contains(&reply.source_mac));
@@ -314,7 +321,8 @@ impl Grace {
         let peer_count = self.peers.len();
         for (node, peer) in &mut self.peers {
             let is_suspected = suspects.contains(node);
-            // The new boot owns VIPs and has sent no periods, so it must use a profile without them.
+            // A speaker that wants grace periods asks for them when it joins. If a restarted peer already owns VIPs and
+            // has not asked, its failover profile no longer has any, so drop those of its earlier boot.
             if peer.has_inherited_periods && ownership.is_owner(node) {
                 peer.periods = Periods::default();
             }
@@ -345,6 +353,7 @@ impl Peer {
     }
 
     fn update_state(&mut self, now: Time) {
+        // `None` means unknown: the speaker is down, and its kernel is not being probed.
         let is_alive = if self.is_up() {
             Some(true)
         } else {
@@ -369,8 +378,9 @@ impl Peer {
             return;
         }
         self.probe = KernelProbe::new(now, &self.periods.targets, ownership);
-        // A speaker that has just left shows that its node is running. Otherwise the first reply would count as a
-        // return from silence, and each exit would restart the wait for that node.
+        // A speaker that has just said goodbye was on a running node, so treat its kernel as having replied. Without
+        // this, the kernel would count as silent until its first reply, which would set `returned_at`. The election gives
+        // a node that has returned more time, so every exit of its speaker would extend the wait.
         if self.presence == Presence::Absent
             && let Some(probe) = &mut self.probe
         {

@@ -14,7 +14,9 @@ use crate::placement::stance::Stances;
 pub struct SpeakerInputs {
     pub(super) cluster: Arc<ClusterState>,
     pub(super) pods: Arc<Pods>,
+    /// This node's own decisions to keep, yield or abstain from a VIP. Only the control plane VIP has one.
     pub(super) stances: Stances,
+    /// The router addresses that each pool lists.
     pub(super) gateways: Gateways,
 }
 

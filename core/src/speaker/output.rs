@@ -1,4 +1,7 @@
 //! The commands and events that a speaker gives to its driver.
+//!
+//! The speaker protocol does no I/O. Its *driver* owns the sockets, and answers ARP and NDP for the VIPs that the current
+//! [`Plan`] lists. A [`Boot`] identifies one run of a speaker, and should be higher after each restart.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -33,10 +36,11 @@ pub enum Output {
     },
     /// Announce and answer according to this plan.
     Apply(Arc<Plan>),
-    /// Install this plan, but send no ARP or NDP until the next [`Self::Apply`].
+    /// Install this plan, but send no ARP or NDP until the next [`Self::Apply`]. The process has not run for a while, so
+    /// peers may have taken its VIPs.
     ///
-    /// The plan keeps its announcements, so that VIPs that did not move need no new setup. It drops its probes,
-    /// whose replies may have been missed.
+    /// The plan keeps its announcements, so that VIPs that did not move need no new setup. It drops its ARP and
+    /// NDP probes, whose replies may have been missed.
     Suspend(Arc<Plan>),
     /// VIPs were offered to or by a peer. Do not report its announcements of them as conflicts.
     Handover {
@@ -47,7 +51,9 @@ pub enum Output {
         /// The offered VIPs.
         vips: Vec<IpAddr>,
     },
-    /// Peers have seen this higher boot ID for this node. After the turn, create a new speaker with a still higher ID.
+    /// Peers remember an earlier run on this node with this boot ID, which is at least the current run's. They therefore
+    /// take this speaker for the outdated one. Execute the remaining outputs, and then replace the speaker with a new one
+    /// whose boot ID is higher than this.
     Superseded(Boot),
     /// Log and count an event.
     Event(Event),
@@ -60,7 +66,7 @@ pub enum Event {
     MemberUp(Member),
     /// A peer left or failed.
     MemberDown(NodeName, Boot, Departure),
-    /// This node gained or lost a VIP, or raised its epoch.
+    /// This node gained or lost a VIP, or raised the VIP's epoch (the counter that orders successive owners).
     OwnerChanged(Move),
     /// A peer probed a VIP of this node and got no reply, or a reply from another host.
     ProbeFailed {
@@ -75,7 +81,7 @@ pub enum Event {
     },
     /// A message for this peer was dropped, because the peer is down or the message is too long.
     MessageNotSent(NodeName),
-    /// A peer sent an extension with this unknown ID.
+    /// A peer sent a gossip extension (an optional message type) with this unknown ID.
     UnknownExtension(NodeName, u32),
     /// A peer's ownership message failed to decode.
     UnreadableMessage(NodeName),

@@ -1,7 +1,13 @@
 //! Keeps the three components that follow each peer's arrivals, restarts and failures in step.
 //!
-//! [`Grace`] finds out how a peer has gone. [`RouteMetric`] makes routers avoid a failed peer's BGP routes.
+//! [`Grace`] finds out whether a peer has left or failed, and whether its kernel still answers.
+//! [`RouteMetric`] makes routers avoid a failed peer's BGP routes.
 //! [`Advisories`] exchanges what both need to know in advance: each speaker's grace periods and BGP state.
+//!
+//! A *grace period* is how long peers wait for a silent speaker before they take its VIPs. A *boot* is one run of a speaker.
+//!
+//! For example, n1 sends this node an *advisory*, a message with its periods for `Grace` and its BGP metric (MED) for
+//! `RouteMetric`. When n1 later times out, `Grace` classifies the loss, and `RouteMetric` undercuts n1's metric.
 
 use std::time::Duration;
 
@@ -47,6 +53,7 @@ impl PeerMonitor {
 
     pub(super) fn handle_up(&mut self, now: Time, node: &NodeName, boot: Boot) {
         self.note_contact(node, boot);
+        // If the peer's whole node was frozen, tell it so, because its own clock may not show that.
         let paused_at = self.grace.handle_up(now, node);
         self.advisories.handle_up(now, node, paused_at);
         self.route_metric.handle_up(node);
@@ -83,11 +90,12 @@ impl PeerMonitor {
         self.grace.handle_periods(from, advisory.periods);
         self.route_metric.handle_report(from, advisory.report);
         if let Some(millis) = advisory.paused_ms_ago {
+            // The sender has seen this node freeze.
             self.grace.handle_pause(now, Duration::from_millis(millis.into()));
         }
     }
 
-    /// Sends the advisories that are due, and notes which peers are too old to acknowledge them.
+    /// Sends the advisories that are due, and notes which peers run a release that is too old to acknowledge them.
     pub(super) fn send_advisories(&mut self, now: Time, membership: &mut Membership) {
         self.advisories
             .publish(now, self.grace.periods(), self.route_metric.report());

@@ -6,7 +6,11 @@
 //!
 //! 1. No router answers n1, so it asks its peers for their reference hosts. n2 names the router.
 //! 2. n1 probes that router. After five rounds in which it answers n2 but not n1, n1 declares its own link *cut off*.
-//! 3. n1 repeats that verdict to its peers for as long as it holds, and ranks last for the network's VIPs.
+//! 3. n1 repeats that verdict to its peers for as long as it holds, and owns the network's VIPs only as a last resort.
+//!
+//! Two faults need a [`RouteCheck`], which the driver (the caller that does the I/O) runs through the node's IP stack.
+//! A node that cannot resolve a peer queries the router, whose reply *proves* that this node is on the right VLAN. A node
+//! whose gossiped interfaces list no default route asks its kernel for one. Peers learn of each success in a route report.
 //!
 //! Silence alone proves nothing, so a restarting router or isolated ports move no VIP.
 //! `docs/contributing/reachability.md` lists the rules.
@@ -75,6 +79,7 @@ pub enum RouteCheck {
 #[derive(Debug, Default)]
 pub(super) struct Reachability {
     gateways: Gateways,
+    /// This node's links to second networks.
     links: BTreeMap<IfIndex, Link>,
     /// Whether `links` follows the current cluster state.
     are_links_current: bool,
@@ -146,7 +151,7 @@ impl Reachability {
         self.checks.clear();
         for (&index, link) in &mut self.links {
             let peers = link.network.peers(ownership);
-            // The test for the wrong VLAN concerns only IPv4.
+            // To detect a wrong VLAN, each node resolves the peer that follows it by name. Only IPv4 needs this test.
             let ipv4_vip = link.network.vips.iter().copied().find(IpAddr::is_ipv4);
             let next_peer = ipv4_vip.and_then(|vip| {
                 peers
@@ -168,6 +173,8 @@ impl Reachability {
                 self.probes.push((index, frame));
             }
 
+            // A link in doubt needs a control: a host that is known to be up, because it is a peer's reference host.
+            // Link indexes differ between nodes, so the question names the network by a VIP.
             if link.needs_control()
                 && let Some(&vip) = link.network.vips.first()
             {
@@ -193,6 +200,7 @@ impl Reachability {
         }
     }
 
+    /// Records that a peer has default routes after all, or has proven that it is on the right VLAN.
     pub(super) fn handle_route_report(
         &mut self,
         now: Time,
@@ -214,9 +222,11 @@ impl Reachability {
         self.checks.pop()
     }
 
+    /// Records that a check has succeeded.
     pub(super) fn pass_check(&mut self, check: RouteCheck) {
         match check {
             RouteCheck::DefaultRoute(family) => self.next_route_report.routed.push(family),
+            // Pods are probed for the address check, which handles their answers.
             RouteCheck::Pod(_) => {}
             RouteCheck::Router { link, .. } => {
                 if let Some(link) = self.links.get_mut(&link) {

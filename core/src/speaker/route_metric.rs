@@ -6,7 +6,9 @@
 //! 99, and the router stops using n1 at once. When n1 returns, it adopts 99 too.
 //!
 //! The metric never rises while any speaker runs: routers see the nodes change it one by one, and rehash flows each time.
-//! The driver stores it, because the routes of a failed node can outlast a restart of all other speakers.
+//! The speaker stores the metric, because the routes of a failed node can outlast a restart of all other speakers.
+//!
+//! A *boot* is one run of a speaker. A peer's *grace period* is how long it has asked to be waited for when it falls silent.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,11 +20,11 @@ use crate::time::Time;
 /// The metric before any failure. It leaves room for ten failures a second over three years.
 const FIRST_METRIC: u32 = 1_000_000_000;
 
-/// A stored metric below this is used up or was edited, so the speakers start over.
+/// A stored metric below this is ignored, because it leaves too little room for further failures.
 const LOWEST_RESTORED: u32 = 1_000_000;
 
 /// How long a router may keep the routes of a failed peer of an older release. It is RFC 4271's hold time.
-const LEGACY_ROUTES: Duration = Duration::from_secs(90);
+const LEGACY_HOLD_TIME: Duration = Duration::from_secs(90);
 
 /// The state of a speaker's BGP sessions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,6 +50,7 @@ pub(super) struct Report {
 #[derive(Debug)]
 pub(super) struct RouteMetric {
     metric: u32,
+    /// `None` if this speaker runs no BGP.
     routing: Option<Routing>,
     peers: BTreeMap<NodeName, Peer>,
 }
@@ -99,6 +102,7 @@ impl RouteMetric {
         Some(self.metric)
     }
 
+    /// The metric to store; `None` until a failure has lowered it.
     pub(super) fn lowered(&self) -> Option<u32> {
         (self.metric < FIRST_METRIC).then_some(self.metric)
     }
@@ -157,16 +161,17 @@ impl RouteMetric {
             // No metric can beat this peer's routes, so wait until the routers have dropped them.
             _ if peer.is_legacy => {
                 peer.state = State::Unconfirmed {
-                    until: now + LEGACY_ROUTES,
+                    until: now + LEGACY_HOLD_TIME,
                 }
             }
-            // An isolated node would lower its metric alone, and attract all flows for a moment when it returns.
+            // This node hears no peer, so it may be the one that is isolated. If it lowered its metric now, it would be
+            // the only node to do so, and would attract all flows for a moment when it returns.
             Loss::Unconfirmed { until } => peer.state = State::Unconfirmed { until },
             Loss::Failed => peer.state = State::Failed,
         }
     }
 
-    /// Records which peers are of an older release. `None` keeps what was known.
+    /// Records which peers are of an older release. `is_legacy` returns `None` if it cannot tell yet.
     pub(super) fn update_releases(&mut self, is_legacy: impl Fn(&NodeName) -> Option<bool>) {
         for (node, peer) in &mut self.peers {
             peer.is_legacy = is_legacy(node).unwrap_or(peer.is_legacy);
@@ -177,13 +182,16 @@ impl RouteMetric {
         self.peers.retain(|node, _| is_known(node));
     }
 
-    /// Lowers the metric below that of each failed peer. Unless the datapath steers all connections, it first lets
-    /// the peer's grace period end.
+    /// Lowers the metric below that of each failed peer.
+    ///
+    /// That moves the peer's flows, which breaks them unless the datapath steers them all. Without the datapath, the
+    /// failure must therefore be confirmed and the peer's grace period over. With it, a false alarm is harmless.
     pub(super) fn advance(&mut self, now: Time, grace_ends_at: impl Fn(&NodeName) -> Option<Time>) {
         let is_steered = self.routing.is_some_and(|routing| routing.is_protected);
         for (node, peer) in &mut self.peers {
             if peer.deadline().is_some_and(|at| at <= now) {
                 peer.state = State::Failed;
+                // Any routes without a metric have expired by now, so this node can advertise its metric again.
                 peer.is_legacy = false;
             }
             let is_due = match peer.state {

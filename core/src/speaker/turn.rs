@@ -1,4 +1,6 @@
 //! Tracks the progress of a *turn*: one pass in which the speaker reads its sockets, fires its timers and applies its plan.
+//!
+//! The *plan* lists the VIPs for which to answer ARP and NDP. The *driver* is the caller, which does the I/O.
 
 /// Maximum datagrams per turn, so that a flood cannot starve the timers.
 pub(super) const MAX_RECEIVES: usize = 4096;
@@ -9,13 +11,13 @@ pub(super) enum Step {
     /// Ask the driver for a datagram. This repeats for as long as it has one.
     Receive,
     MembershipTimers,
-    /// Advance the detectors, and then fire the election's timers.
+    /// Advance the probes of peers, networks and VIPs, and then fire the election's timers.
     OwnershipTimers,
     /// Adopt the election's plan if it has changed, and otherwise skip to `NextEffect`.
     CheckPlan,
     /// Give the new plan to the driver.
     ApplyPlan,
-    /// Carry out one effect of the election and return to `CheckPlan`, or end the turn if there is none.
+    /// Carry out one effect of the election (a message or an event) and return to `CheckPlan`, or end the turn if there is none.
     NextEffect,
     #[default]
     Idle,

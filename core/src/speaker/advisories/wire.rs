@@ -15,19 +15,22 @@ pub(in crate::speaker) const EXTENSION: u32 = 1;
 /// A speaker's grace periods and BGP metric, and what it knows of the receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::speaker) struct Advisory {
-    /// The receiver's boot, to which `ack` and `paused_ms_ago` refer.
+    /// The receiver's boot ID (one run of its speaker), to which `ack` and `paused_ms_ago` refer.
     pub(super) to: Boot,
-    /// The version of the receiver's last advisory; 0 if there was none.
+    /// Acknowledges the receiver's advisories up to this version. Versions start at 1, so 0 acknowledges nothing.
     pub(super) ack: u32,
     /// The version of this advisory's content; `None` if the message is only an acknowledgment.
     pub(super) version: Option<u32>,
+    /// How long to wait for the sender when it falls silent: `stall_ms` while its kernel still answers ARP or NDP at one
+    /// of the addresses in `targets`, and `pause_ms` while the kernel is silent too.
     pub(in crate::speaker) periods: super::Periods,
-    /// The age of a pause of the receiver that the sender observed.
+    /// If the sender has seen the receiver's whole node freeze, how long ago that began.
     pub(in crate::speaker) paused_ms_ago: Option<u32>,
     /// The sender's BGP state; `None` if it runs no BGP.
     pub(in crate::speaker) report: Option<super::Report>,
 }
 
+// `struct X for Y` declares the wire layout `X` of the type `Y`, and conversions between them. Fields are encoded in order.
 wire_types! {
     struct Data for Advisory {
         to: u64,

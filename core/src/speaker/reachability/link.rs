@@ -1,11 +1,18 @@
 //! Probes the hosts on one second network (a network that has VIPs but carries no gossip) by ARP or NDP.
 //!
+//! Probes go out in *rounds* of 400 ms. A router is a *better* host than a client, and a client better than a peer,
+//! because its reply shows more about whether clients can reach this node.
+//!
 //! The best host that answered in the last round is this node's *reference host*. The best reference host that a peer
 //! has reported is the *control*: it is known to be up, so it should answer this node too. Each round probes the
 //! reference host, a better control, and any other known host that would be better.
 //!
 //! Three detectors use the replies, and each can declare the link cut off: [`Verdict`] if the control does not answer,
-//! [`Misplacement`] if the link is on the main LAN, and [`Split`] if it is on another VLAN.
+//! [`Misplacement`] if the link is on the main LAN, and [`Split`] if it is on another VLAN. `Misplacement` sends an *echo*,
+//! a frame from this link to the node's main link (which carries gossip). It arrives only if both are on one LAN.
+//!
+//! For example, only a peer answers this node, while another peer reports the router. The router becomes the control. If it
+//! ignores this node's probes in five rounds, the link is cut off, and its VIPs move to other nodes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -66,7 +73,7 @@ struct Host {
 /// The probes of one host.
 #[derive(Clone, Copy, Debug, Default)]
 struct Target {
-    /// The source of the host's reply in the current round.
+    /// The source MAC address of the host's reply in the current round. The next probe is unicast to it.
     reply_mac: Option<MacAddress>,
     rounds_without_reply: u32,
     has_ever_replied: bool,
@@ -132,7 +139,9 @@ impl Link {
     pub(super) fn handle_echo(&mut self, index: IfIndex, frame: &[u8]) {
         if let Ok(frame) = EthernetFrame::parse(frame)
             && frame.source == self.network.interface.mac
-            && self.network.main == Some((index, frame.destination))
+            && let Some(main) = self.network.main
+            && main.index == index
+            && main.mac == frame.destination
         {
             self.misplacement.note_echo();
         }
@@ -144,6 +153,7 @@ impl Link {
         if control.kind != HostKind::Peer
             && let Some(reporter) = reporter
         {
+            // A host outside the cluster answers that peer, so its link is a good one to compare with.
             self.misplacement.note_working(reporter);
         }
         if !self.is_own(address) {
@@ -178,6 +188,7 @@ impl Link {
         }
         let heard = self.reference_kind();
 
+        // `Split` tells which of two nodes is on the wrong VLAN by querying the router, so it gets no peer without one.
         let can_query_router = heard == Some(HostKind::Router) && self.router_query().is_some();
         self.split
             .end_round(if can_query_router { next_peer } else { None });
@@ -203,7 +214,10 @@ impl Link {
             .max_by_key(|host| (host.kind, Reverse(peer_position(host))))
     }
 
-    /// Whether a better control was probed in this round. Had it replied, it would be no better than the reference host.
+    /// Whether the control ignored a probe in this round.
+    ///
+    /// There is no need to look for its reply. `control_to_probe` is set only if the control is better than every host
+    /// that replied, so the control cannot be among them.
     fn has_missed_control(&self) -> bool {
         let Some(control) = self.control_to_probe else {
             return false;
@@ -267,10 +281,10 @@ impl Link {
         // The echo asks for an address that is probed anyway, so that it passes the socket's filter.
         let probed_address = self.reference_address().or(self.network.routers.first().copied());
         if self.misplacement.is_echo_due()
-            && let Some((_, main_mac)) = self.network.main
+            && let Some(main) = self.network.main
             && let Some(address) = probed_address
         {
-            frames.push(self.request(address, Some(main_mac)));
+            frames.push(self.request(address, Some(main.mac)));
         }
         if let Some(peer) = self.misplacement.awaited() {
             let request = self.request(peer.address, Some(peer.mac));

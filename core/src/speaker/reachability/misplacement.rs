@@ -1,11 +1,13 @@
-//! Finds a second link that is attached to the main LAN, as when a virtual machine's interface lacks its VLAN tag.
+//! Finds a link that is meant for another network but attached to the main LAN (the one that carries gossip), as when a
+//! virtual machine's interface lacks its VLAN tag.
 //!
 //! Probing the router cannot show that, because a Linux router answers ARP for all its addresses on every interface.
 //! For example, n1's eth1 should be on a VLAN, but shares the main LAN with its eth0:
 //!
 //! 1. n1 sends a frame, the *echo*, from eth1 to eth0. It arrives, so both are on one segment, which may be intended.
 //! 2. n2 reports that its own link to the VLAN *works*: a router or a client answers there.
-//! 3. n1 probes n2's link from eth1. After four rounds without a reply, eth1 is misplaced and counts as cut off.
+//! 3. n1 probes n2's link from eth1. A reply would show that n2 is wired the same way. After four *rounds* (400 ms each)
+//!    without one, eth1 is misplaced and counts as *cut off*, so that the network's VIPs move away.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -92,7 +94,8 @@ impl Misplacement {
         let Some(segment) = &mut self.shared_segment else {
             return;
         };
-        // A tagged link is not on the main LAN, so a reply with its MAC address comes from the peer's main link.
+        // A peer's tagged VLAN link (eth0.10) shares the MAC address of its main link (eth0), and Linux answers ARP for
+        // any local address there. Such a peer replies on the main LAN although its VLAN is elsewhere, so ignore it.
         let is_sender = |peer: PeerLink| peer.mac == mac && peer.address == address && !peer.is_tagged;
         if !segment.awaited.is_some_and(is_sender) {
             return;

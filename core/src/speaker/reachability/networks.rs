@@ -1,6 +1,9 @@
 //! Lists this node's *second networks*, which have a VIP but do not carry its gossip, with their routers and peers.
 //!
 //! The *main link* is the one on the subnet of the node's InternalIP. Gossip already shows whether that link works.
+//!
+//! For example, a node has its InternalIP on eth0, and 10.0.20.5/24 on eth1. The VIP 10.0.20.100 makes eth1's LAN a second
+//! network. Unless the pool lists gateways, the speaker tests eth1 by probing the likely routers 10.0.20.1 and 10.0.20.254.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
@@ -29,13 +32,21 @@ pub type Gateways = BTreeMap<String, Vec<IpAddr>>;
 
 #[derive(Debug)]
 pub(super) struct Network {
+    /// This node's link to the network.
     pub(super) interface: Interface,
-    /// The index and MAC address of the main link. `None` if `interface` has the same MAC address, as its VLANs do.
-    pub(super) main: Option<(IfIndex, MacAddress)>,
+    /// The main link, to which `interface` sends a test frame to find out whether both are plugged into the same LAN.
+    /// `None` if there is no main link, or if both have the same MAC address, like eth0 and its tagged VLAN eth0.10.
+    pub(super) main: Option<MainLink>,
     /// The network's VIPs. The first VIP identifies the network in reports to peers.
     pub(super) vips: Vec<IpAddr>,
     /// The pools' gateways, or else the addresses that routers usually have.
     pub(super) routers: BTreeSet<IpAddr>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MainLink {
+    pub(super) index: IfIndex,
+    pub(super) mac: MacAddress,
 }
 
 /// A peer's link to a second network.
@@ -52,7 +63,10 @@ impl Network {
         let separate_main_link = main_link.filter(|main| main.mac != link.mac);
         Self {
             interface: link.clone(),
-            main: separate_main_link.map(|main| (main.index, main.mac)),
+            main: separate_main_link.map(|main| MainLink {
+                index: main.index,
+                mac: main.mac,
+            }),
             vips: Vec::new(),
             routers: BTreeSet::new(),
         }
@@ -64,7 +78,7 @@ impl Network {
         let cluster = ownership.cluster_state();
         let mut peers = Vec::new();
         for (node, usable) in ownership.peer_interfaces() {
-            let links = Links { usable, away: &[] };
+            let links = only_usable(usable);
             if let Some(link) = self
                 .vips
                 .iter()
@@ -73,9 +87,15 @@ impl Network {
                 peers.push((node, host_addresses(link).collect()));
             }
         }
+        // The peers are in name order. This stable sort moves those before this node to the end.
         peers.sort_by_key(|(node, _)| *node < ownership.node());
         peers
     }
+}
+
+/// A node's links that are up, without the subnets of those that are down (`away`), which cannot be probed.
+const fn only_usable(usable: &[Interface]) -> Links<'_> {
+    Links { usable, away: &[] }
 }
 
 /// A peer's own addresses on a link. The peer publishes them as host prefixes, beside the link's subnets.
@@ -91,7 +111,7 @@ fn host_addresses(link: &Interface) -> impl Iterator<Item = IpAddr> {
 pub(super) fn peer_link(ownership: &Ownership, peer: &NodeName, vip: IpAddr) -> Option<PeerLink> {
     let cluster = ownership.cluster_state();
     let (_, usable) = ownership.peer_interfaces().find(|(node, _)| *node == peer)?;
-    let link = network_link(cluster, vip, Links { usable, away: &[] })?;
+    let link = network_link(cluster, vip, only_usable(usable))?;
     let node_ip = cluster.internal_ip(peer)?;
     let address = host_addresses(link).find(|address| Family::of(*address) == Family::of(vip))?;
     let is_tagged = usable
@@ -123,8 +143,8 @@ pub(super) fn find(ownership: &Ownership, gateways: &Gateways) -> BTreeMap<IfInd
     let is_main = |link: &&Interface| contains(link, node_ip);
     let main_links = Vec::from_iter(ownership.announcing_links().filter(is_main));
     for (&vip, claim) in &cluster.claims {
-        // Skip the VIPs on the main LAN, and the control plane VIP, which alone has a stance.
-        if main_links.iter().any(|link| contains(link, vip)) || ownership.has_stance(vip) {
+        let is_on_main_lan = main_links.iter().any(|link| contains(link, vip));
+        if is_on_main_lan || is_control_plane_vip(vip, ownership) {
             continue;
         }
         let Some(link) = link_of(ownership, vip).filter(|link| !is_main(link)) else {
@@ -156,6 +176,11 @@ pub(super) fn find(ownership: &Ownership, gateways: &Gateways) -> BTreeMap<IfInd
         network.routers = non_vips.copied().take(MAX_ROUTERS).collect();
     }
     networks
+}
+
+/// Only the control plane VIP has a *stance*: an instruction to the election to keep, yield or abstain from a VIP.
+fn is_control_plane_vip(vip: IpAddr, ownership: &Ownership) -> bool {
+    ownership.has_stance(vip)
 }
 
 /// Guesses a subnet's router: its first or last host with IPv4, and its `::1` or `fe80::1` with IPv6.

@@ -4,8 +4,9 @@
 //! so a node whose route is *unlisted* asks its kernel. If it has a route after all, as through a tunnel, it sends its
 //! peers a *correction*.
 //!
-//! For example, if only n1 of three nodes loses its route, that is confirmed after 2 s, and n1 ranks last. If all three
-//! lose it, the router is blamed, and a node that is slow to get its route back has five minutes.
+//! For example, if only n1 of three nodes loses its route, that is confirmed after 2 s, and n1 owns the affected VIPs
+//! only as a last resort. If all three lose it, the router is blamed and the nodes are *excused*: when the router returns,
+//! each has five minutes to get its route back before its VIPs move.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -42,7 +43,7 @@ pub(super) struct MissingRoutes {
     last_loss_at: Time,
     /// The missing routes that count against their nodes.
     confirmed: BTreeSet<Route>,
-    /// Has no entry for a route that was never listed, until its absence is blamed on the router or the node.
+    /// Who is at fault if a route is absent. A route gets its entry when it is first seen listed, or first blamed.
     blame: BTreeMap<Route, Blame>,
 }
 
@@ -105,10 +106,12 @@ impl MissingRoutes {
         }
         let is_total_outage = with_route == 0 && ownership.is_synced();
         let affects_several_nodes = lost.len() > 1;
+        // Keep the losses that the router could have caused.
         lost.retain(|route| match self.blame.get(route) {
             Some(Blame::Undecided | Blame::Router { .. }) => true,
             Some(Blame::Node) => false,
-            // A node that was never seen with its route counts only if it has peers, and none has a route either.
+            // This speaker has never seen the route, so the node may never have had one. But if several nodes lack
+            // theirs and none has one, this speaker may have started while the router was down.
             None => is_total_outage && affects_several_nodes,
         });
         let tally = Tally {
@@ -173,9 +176,10 @@ impl Tally {
     const fn suggests_router_outage(self, is_fully_steered: bool) -> bool {
         match self.family {
             Family::V4 => self.is_total_outage && self.lost > 1,
-            // A single node is weak evidence, which is worth heeding only if a move would break connections.
+            // One lost route is weak evidence against the router. If moves are harmless, blame the node and move its VIPs.
             Family::V6 if self.lost <= 1 && is_fully_steered => false,
-            // Half of the nodes suffice, because the others may have static routes.
+            // A restarting router withdraws the IPv6 routes that it advertised, but static routes remain. Half of the
+            // nodes therefore suffice.
             Family::V6 => self.lost >= self.with_route,
         }
     }

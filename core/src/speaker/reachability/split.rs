@@ -3,9 +3,11 @@
 //! A Linux router answers ARP for all its addresses on every VLAN, but routes an IP reply only to the right one. NDP is
 //! per link, so IPv6 does not have this problem. For example, n2's port is on the wrong VLAN:
 //!
-//! 1. Each node resolves the next peer by name. n1 gets no reply from n2, so the network may be *split*.
+//! 1. Each node sends ARP requests to the *next peer* in name order. n1 gets no reply from n2, so the network may be
+//!    *split* into two VLANs. That does not yet show which node is on the wrong one.
 //! 2. n1 queries the router over IP. The reply *proves* that n1 is on the right VLAN, and n1 tells its peers.
-//! 3. n2 then probes n1 and queries the router. After four rounds without a reply from either, its link is cut off.
+//! 3. n2 then probes n1 and queries the router. A *round* (400 ms) without a reply from either is a *miss*. After four
+//!    misses, n2 declares its link *cut off*, so that the network's VIPs move away.
 
 use std::net::IpAddr;
 
@@ -58,11 +60,12 @@ impl Split {
 
     /// Whether to query the router over IP in this round.
     pub(super) const fn is_query_due(&self) -> bool {
+        // Renew the proof in its last round, so that it does not lapse.
         let needs_new_proof = self.is_split && self.proof_rounds_left <= 1;
         needs_new_proof || self.state.awaited().is_some()
     }
 
-    /// The peers to probe in this round, once per frame.
+    /// The destination of each ARP request of this round. A peer appears once for each copy that it gets.
     pub(super) fn probes(&self) -> impl Iterator<Item = PeerLink> {
         let routine = match self.state {
             _ if self.phase != 0 => None,
@@ -116,6 +119,7 @@ impl Split {
         self.proof_rounds_left = self.proof_rounds_left.saturating_sub(1);
 
         let proven_peer = self.proven_peer.take();
+        // A node with a proof of its own cannot be the one on the wrong VLAN.
         let needs_test = next_peer.is_some() && self.proof_rounds_left == 0;
         let peer_to_test = if needs_test { proven_peer } else { None };
         self.state = self.state.in_next_round(peer_to_test);

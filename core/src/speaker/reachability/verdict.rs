@@ -2,6 +2,9 @@
 //!
 //! A node's *reference host* is the best host that answered its ARP or NDP probes in the last round. A round is a *miss*
 //! if a peer has a better reference host, and that host ignored this node's probe.
+//!
+//! For example, a hypervisor's uplink lacks a VLAN, so this VM hears only a peer on the same hypervisor, while other nodes
+//! hear the router. Five misses cut the link off. Five rounds in a row with a reply from a client or the router restore it.
 
 use std::time::Duration;
 

@@ -2,6 +2,9 @@
 //!
 //! They are extensions 2 and 3 of `docs/contributing/gossip.md`. Link indexes differ between nodes, so a message
 //! identifies a network by one of its VIPs.
+//!
+//! A *second network* has VIPs but carries no gossip. Each speaker probes hosts there by ARP or NDP. If a host answers its
+//! peers but not itself, it concludes that its own link is *cut off*.
 
 use std::net::IpAddr;
 
@@ -42,6 +45,7 @@ pub(in crate::speaker) struct RouteReport {
     pub(super) routed: Vec<Family>,
 }
 
+// `struct X for Y` declares the wire layout `X` of the type `Y`, and conversions between them. Fields are encoded in order.
 wire_types! {
     struct RouteData for RouteReport { proven: Vec<IpAddr>, routed: Vec<codec::Family> }
     struct Data for Report { asks: Vec<IpAddr>, reference_hosts: Vec<ReferenceHostData>, cut_off: Vec<u32> }
