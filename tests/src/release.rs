@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use crate::chart;
 
@@ -15,7 +15,7 @@ const TABLE: &str = include_str!("../released/releases.txt");
 /// A row of the table.
 #[derive(Clone, Debug)]
 pub struct Release {
-    /// Also the directory of its record.
+    /// The version, which is also the directory of its record.
     pub name: &'static str,
     /// Also the tag of its images.
     pub commit: &'static str,
@@ -33,6 +33,19 @@ impl Release {
                 parts: words.collect(),
             }
         })
+    }
+
+    /// Keeps the releases whose version or commit matches `FERROLB_ROW`, or all if that variable is not set.
+    pub fn select(releases: impl Iterator<Item = Self>) -> Result<Vec<Self>> {
+        let filter = std::env::var("FERROLB_ROW").unwrap_or_default();
+        let selected: Vec<_> = releases
+            .filter(|release| release.name.contains(&filter) || release.commit.contains(&filter))
+            .collect();
+        ensure!(
+            !selected.is_empty(),
+            "no release of this test matches FERROLB_ROW={filter}"
+        );
+        Ok(selected)
     }
 
     /// Whether it includes a part, such as `proxy` or `plugin`.

@@ -30,7 +30,7 @@ enum Benchmark {
     Failover,
     /// CPU use and gossip traffic of idle speakers, by cluster size.
     Rest,
-    /// CPU use, frames and API writes of an idle node, compared with version 0.5.0.
+    /// CPU use, frames and API writes of an idle node, compared with version 0.6.0.
     Idle,
     /// Time for a restarted speaker to sync its state without the API server.
     Restart,

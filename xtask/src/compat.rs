@@ -34,7 +34,7 @@ pub(crate) struct Args {
 enum Verb {
     /// Build and install a release, and record its interface in tests/released/NAME. Needs root.
     Record {
-        /// The release's name in the table.
+        /// The release's version or commit in the table.
         name: String,
         #[command(flatten)]
         kubernetes: Kubernetes,
@@ -47,12 +47,18 @@ enum Verb {
 pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     match &args.verb {
         Verb::Record { name, kubernetes } => {
-            let release = Release::all()?.into_iter().find(|release| release.name == name);
+            let release = Release::all()?
+                .into_iter()
+                .find(|release| release.name == name || release.commit == name);
             let release =
                 release.with_context(|| format!("add {name} to tests/released/releases.txt first"))?;
             let artifacts = Artifacts::prepare(workspace, kubernetes, Profile::Lab)?;
             artifacts.add_release(&release)?;
-            lab::run(workspace, Some(&artifacts), &["record".into(), name.into()])
+            lab::run(
+                workspace,
+                Some(&artifacts),
+                &["record".into(), release.name.into()],
+            )
         }
         Verb::Api => check_api(workspace),
     }

@@ -23,7 +23,7 @@ const LAB_PROFILE: [&str; 2] = [
 pub(crate) struct Release {
     pub(crate) name: &'static str,
     /// Also the tag of its images.
-    commit: &'static str,
+    pub(crate) commit: &'static str,
     parts: Vec<&'static str>,
 }
 
@@ -38,9 +38,7 @@ impl Release {
 
     /// The release that the benchmarks compare with.
     pub(crate) fn baseline() -> Result<Self> {
-        let found = Self::all()?
-            .into_iter()
-            .find(|release| release.name == "36b6b7d4");
+        let found = Self::all()?.into_iter().find(|release| release.name == "0.6.0");
         found.context("releases.txt lacks the benchmarks' baseline")
     }
 

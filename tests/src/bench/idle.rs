@@ -23,7 +23,7 @@ use crate::lab::{Lab, clock, eventually, writes};
 use crate::survival::DATAPATH_SPEAKER_FLAGS;
 use crate::timeouts::SETTLING;
 
-const BASELINE: &str = "36b6b7d4";
+const BASELINE: &str = "0.6.0";
 
 /// Each program's CPU time, relative to the baseline.
 const BUDGET: f64 = 1.1;

@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn only_an_older_proxy_steers_the_address_check() {
-        let released = include_str!("../../../../tests/released/36b6b7d4/proxy-lease.json");
+        let released = include_str!("../../../../tests/released/0.6.0/proxy-lease.json");
         let mut lease: Lease = serde_json::from_str(released).unwrap();
         assert!(ProxyReport::of(lease.clone()).steers_checks());
         let mut ipv4 = Details::from_lease(&lease).unwrap().family(Family::V4).clone();

@@ -12,7 +12,7 @@ use crate::lab::Lab;
 use crate::one_pod::{Event, Figure, Site};
 use crate::release::Release;
 
-const BASELINE: &str = "36b6b7d4";
+const BASELINE: &str = "0.6.0";
 const SERVICES: u16 = 1_000;
 
 /// Returns the budget violations.

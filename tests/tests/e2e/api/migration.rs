@@ -306,7 +306,7 @@ async fn cut_over_does_not_lock_out_its_kubectl() -> Result<()> {
     Ok(())
 }
 
-/// Release 5da2781 cuts such a configuration over in one run, and exits with 0.
+/// Release 0.2.0-early cuts such a configuration over in one run, and exits with 0.
 #[tokio::test(flavor = "multi_thread")]
 async fn bgp_does_not_fail_the_cut_over_of_layer2_pools() -> Result<()> {
     let lab = Lab::builder().crds().keep_nodes_ready().start().await?;

@@ -8,7 +8,6 @@ use ferrolb_tests::release::Release;
 
 use self::rollout::Version::{New, Old};
 use self::workload::Workload;
-use crate::lab::isolation::select;
 
 mod failover;
 mod owners;
@@ -23,7 +22,7 @@ mod full {
 
         #[tokio::test(flavor = "multi_thread")]
         async fn upgrade_mixed_failover_and_rollback_keep_every_address() -> Result<()> {
-            for release in select(&Vec::from_iter(Release::all()), |release| release.name)? {
+            for release in &Release::select(Release::all())? {
                 println!("upgrading from {}", release.name);
                 upgrade_and_roll_back(release).await.context(release.name)?;
             }

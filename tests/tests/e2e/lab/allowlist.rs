@@ -33,7 +33,7 @@ mod full {
     /// Shows that each check can fail.
     #[tokio::test(flavor = "multi_thread")]
     async fn finds_the_bypass_in_the_affected_release() -> Result<()> {
-        let release = Release::all().find(|release| release.name == "9cfba251");
+        let release = Release::all().find(|release| release.name == "0.5.0");
         let site = Site::start(Wiring::Plain, ProxyMode::Nftables).await?;
         let directory = site
             .lab

@@ -6,8 +6,6 @@ use ferrolb_tests::one_pod::{Event, Site};
 use ferrolb_tests::release::Release;
 use ferrolb_tests::timeouts::FAILOVER;
 
-use crate::lab::isolation::select;
-
 mod moves;
 
 async fn check(site: &mut Site, events: &[Event]) -> Result<()> {
@@ -55,8 +53,8 @@ mod full {
         /// The packet oracle checks that no address has two owners.
         #[tokio::test(flavor = "multi_thread")]
         async fn every_address_has_an_owner_beside_released_speakers() -> Result<()> {
-            let releases = Vec::from_iter(Release::all().skip_while(|it| it.name != "9cfba251"));
-            for release in select(&releases, |release| release.name)? {
+            let releases = Release::all().skip_while(|it| it.name != "0.5.0");
+            for release in &Release::select(releases)? {
                 upgrade_and_roll_back(release).await.context(release.name)?;
             }
             Ok(())

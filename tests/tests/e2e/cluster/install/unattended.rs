@@ -16,7 +16,7 @@ use super::release::{VERSION, publish};
 use super::{User, fixtures};
 use crate::cluster::upgrade::rollout::wait_rolled_out;
 
-const BASELINE: &str = "36b6b7d4";
+const BASELINE: &str = "0.6.0";
 const LIVE: [&str; 2] = ["n1", "n2"];
 const CHART: &str = "oci://$REGISTRY/charts/ferrolb --plain-http";
 const SLOW_PULL: Duration = Duration::from_secs(30);
@@ -55,7 +55,7 @@ async fn run(components: &[&str]) -> Result<()> {
         .context("no baseline")?;
     record::load_images(lab, &release)?;
     let old = lab.artifacts().release(&release)?.join("source/charts/ferrolb");
-    let old = format!("{old:?} --set-string image.tag={BASELINE}");
+    let old = format!("{old:?} --set-string image.tag={}", release.commit);
     user.run("kubectl create namespace ferrolb-system")?;
     site.apply(&old)?;
     wait_rolled_out(lab)?;

@@ -93,7 +93,7 @@ async fn doctor_names_a_closed_udp_port_and_a_static_arp_entry() -> Result<()> {
 async fn older_speakers_cause_no_move_and_no_warning() -> Result<()> {
     let lab = start(&NODES[..2], false).await?;
     let release = Release::all()
-        .find(|it| it.name == "36b6b7d4")
+        .find(|it| it.name == "0.6.0")
         .context("no such release")?;
     let n2 = lab.node("n2")?;
     n2.term_speaker().await?;

@@ -79,7 +79,7 @@ mod full {
         let (lab, routers) = start("--failover-profile=fast").await?;
         let [n1, n2, n3] = lab.nodes() else { unreachable!() };
         let release = Release::all()
-            .find(|it| it.name == "43acc71f")
+            .find(|it| it.name == "0.2.0")
             .context("no such release")?;
         let released = lab.artifacts().release(&release)?.join("ferrolb-speaker");
         // The release needs these for an endpoint on no node, and for a distant router.

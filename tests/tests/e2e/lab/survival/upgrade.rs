@@ -9,9 +9,8 @@ use ferrolb_tests::release::Release;
 use ferrolb_tests::survival::{Held, Protocol, Scenario};
 
 use super::{LOAD, check, check_held, stage_with_ready_nodes};
-use crate::lab::isolation::select;
 
-const OLDEST: &str = "5da2781";
+const OLDEST: &str = "0.2.0-early";
 
 const CHECK_CYCLE: Duration = Duration::from_secs(30);
 
@@ -21,7 +20,7 @@ mod full {
     #[tokio::test(flavor = "multi_thread")]
     async fn proxies_are_upgraded_and_rolled_back_under_traffic() -> Result<()> {
         let releases = Release::all().filter(|release| release.has("proxy") && release.name != OLDEST);
-        for release in select(&Vec::from_iter(releases), |release| release.name)? {
+        for release in &Release::select(releases)? {
             upgrade_and_roll_back(release).await.context(release.name)?;
         }
         Ok(())
@@ -30,8 +29,8 @@ mod full {
     /// The speakers may finish their rollout first. An older proxy takes their address checks for a failing client.
     #[tokio::test(flavor = "multi_thread")]
     async fn older_proxies_keep_steering_beside_current_speakers() -> Result<()> {
-        let releases = Release::all().filter(|it| ["43acc71f", "ef40cb39", "36b6b7d4"].contains(&it.name));
-        for release in select(&Vec::from_iter(releases), |release| release.name)? {
+        let releases = Release::all().filter(|it| ["0.2.0", "0.4.0", "0.6.0"].contains(&it.name));
+        for release in &Release::select(releases)? {
             keep_steering(release).await.context(release.name)?;
         }
         Ok(())

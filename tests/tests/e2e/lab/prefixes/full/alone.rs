@@ -172,7 +172,7 @@ async fn other_hosts_and_restarts_move_nothing() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn follows_beside_a_release_that_infers_the_prefix() -> Result<()> {
     let mut site = Site::start().await?;
-    let (lab, old) = (&site.lab, released(&site.lab, "36b6b7d4")?);
+    let (lab, old) = (&site.lab, released(&site.lab, "0.6.0")?);
     let router = radvd(lab, &[(0, SILENT)])?;
     let _managers = [
         manage(lab, 2, NETWORK_MANAGER).await?,
@@ -315,7 +315,7 @@ async fn changes_from_dnsmasq_survive_a_killed_controller_and_a_rollback() -> Re
 
 async fn roll_back_and_upgrade(site: &mut Site) -> Result<()> {
     let lab = &site.lab;
-    let released = released(lab, "9cfba251")?;
+    let released = released(lab, "0.5.0")?;
     restart_speakers(lab.nodes(), &released.join("ferrolb-speaker")).await?;
     site.wait_doctor(Some("PrefixNotFollowed")).await?;
     eventually(RECONCILE, "released speakers serve", || site.check_served(0xb)).await?;
