@@ -1,5 +1,5 @@
 //! Runs a Kubernetes cluster and its clients in network namespaces. Start with [`Lab::builder`], which can
-//! also deploy FerroLB and a Service. `tests/e2e/lab/ownership/patterns.rs` is a short test to copy.
+//! also deploy FerroLB and a Service. `tests/tests/e2e/lab/ownership/patterns.rs` is a short test to copy.
 //!
 //! A lab is removed when it is dropped, or when its process panics or is killed (`reaper.rs`).
 //!

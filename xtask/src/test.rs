@@ -13,6 +13,7 @@ use crate::release::Release;
 use crate::workspace::Workspace;
 use crate::{compat, preflight, process, tools};
 
+mod moved;
 mod tier;
 
 /// Cargo's arguments for all tests and the binaries that they start.
@@ -178,7 +179,7 @@ impl Args {
         for tier in &self.tiers {
             command.arg("--filterset").arg(tier.filterset());
         }
-        command.args(&self.filter);
+        command.args(self.filter.iter().map(|filter| moved::current_filter(filter)));
         Ok(command)
     }
 

@@ -1,40 +1,16 @@
-//! Tests that run the real binaries as processes in per-node network namespaces.
+//! Tests that run the real binaries as processes in per-node network namespaces, grouped by feature.
 
 mod address_check;
-mod alerts;
-mod allowlist;
+mod allocation;
 mod bgp;
-mod cleanup;
 mod compatibility;
 mod control_plane;
-mod crash;
+pub(crate) mod datapath;
 mod docs;
-mod doctor;
-mod forwarding;
-pub(crate) mod isolation;
-mod join;
-mod migration;
-mod networks;
-mod nftables;
-mod node_state;
-mod one_pod;
-mod oracle;
+mod harness;
+mod layer2;
+mod monitoring;
 mod ownership;
 mod plugin;
-mod plugin_ui;
-mod prefixes;
-mod scale;
-mod secrets;
-mod selectors;
-mod sharing;
-mod site;
-mod stale_gossip;
-mod start;
-mod steering;
-mod subnets;
-mod suites;
-pub(crate) mod survival;
-mod unannounced;
-mod vlans;
+mod speaker;
 mod vm;
-mod wire;

@@ -1,4 +1,4 @@
-//! Kills controller replicas at random times under churn. `lab/crash.rs` does so with speakers running.
+//! Kills controller replicas at random times under churn. `lab/allocation/crash.rs` does so with speakers running.
 //!
 //! The seed's parity decides whether the Service finalizer is enabled.
 //!

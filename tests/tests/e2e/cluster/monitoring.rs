@@ -1,6 +1,6 @@
 //! The chart's PodMonitor, alerts and dashboard with a real Prometheus.
 //!
-//! Alerts take minutes to fire, so this test watches for pending ones. `lab::alerts` makes each of them fire.
+//! Alerts take minutes to fire, so this test watches for pending ones. `lab::monitoring::alerts` makes each of them fire.
 
 use std::time::Duration;
 

@@ -5,7 +5,7 @@ use ferrolb_tests::lab::Lab;
 use ferrolb_tests::survival::Stage;
 
 use super::fixtures::{POOL, install};
-use crate::lab::survival::serving::{REBOOT, run_all};
+use crate::lab::datapath::survival::serving::{REBOOT, run_all};
 
 /// The test identifies a pod's node by its name.
 const WEB: &str = "

@@ -5,6 +5,7 @@
 mod fields;
 mod flags;
 mod metrics;
+mod site;
 mod values;
 
 use std::{env, fs};

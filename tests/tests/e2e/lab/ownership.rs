@@ -20,6 +20,7 @@ mod health;
 mod interruption;
 mod large;
 mod local;
+mod one_pod;
 mod outage;
 mod outage_faults;
 mod partition;

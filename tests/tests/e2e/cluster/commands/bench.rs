@@ -34,7 +34,7 @@ async fn failover_meets_its_budget() -> Result<()> {
         "--keepalived-rounds=0",
         "--datapath-rounds=2",
         "--kube-proxy-rounds=0",
-        // `lab::one_pod` runs those events.
+        // `lab::ownership::one_pod` runs those events.
         "--one-pod=false",
     ])
     .await

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::table::Table;
 use super::{NODES, VERDICT, drop_forwarded, finding, no_check_has_failed, serves};
-use crate::lab::doctor::plugin_on;
+use crate::lab::plugin::doctor::plugin_on;
 
 mod soak;
 
@@ -69,7 +69,7 @@ async fn lose_the_lan(nodes: &[&str], has_datapath: bool) -> Result<()> {
     Ok(())
 }
 
-/// `lab::doctor` and `lab::networks::giving_way` have the owner's firewall and default route.
+/// `lab::plugin::doctor` and `lab::datapath::networks::giving_way` have the owner's firewall and default route.
 #[tokio::test(flavor = "multi_thread")]
 async fn doctor_names_a_closed_udp_port_and_a_static_arp_entry() -> Result<()> {
     for has_datapath in [false, true] {

@@ -94,7 +94,7 @@ async fn start(nodes: u8, flags: &[&str]) -> Result<Lab> {
 async fn check_with_datapath(nodes: u8) -> Result<()> {
     let lab = start(nodes, &DATAPATH_SPEAKER_FLAGS).await?;
     lab.start_datapath(&[]).await?;
-    let filter = include_str!("../networks/scripts/source_filter.sh");
+    let filter = include_str!("../datapath/networks/scripts/source_filter.sh");
     lab.bridge()?.exec("sh", &["-ec", filter])?;
     check(&lab, &UNPROTECTED, Some("kube-proxy")).await?;
     lab.bridge()?.exec("nft", &["delete table bridge imitation"])?;

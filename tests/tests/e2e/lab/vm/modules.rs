@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use ferrolb_tests::lab::Lab;
 
 /// Selects the test that runs in the guest.
-const HYPERVISOR_TEST: &str = "lab::networks::a_stateful_firewall_a_forward_policy";
+const HYPERVISOR_TEST: &str = "lab::datapath::networks::a_stateful_firewall_a_forward_policy";
 
 /// The guest's shell does not inherit the environment.
 const VARIABLES: [&str; 7] = [

@@ -275,7 +275,7 @@ fn add_hypervisor(lab: &HaLab, number: u8) -> Result<Netns> {
         .bridge()
         .create_sibling(lab.home().id(), &format!("host{number}"))?;
     let (own, switch) = (netns.name(), lab.bridge().name());
-    let script = include_str!("../../networks/scripts/hypervisor.sh");
+    let script = include_str!("../../datapath/networks/scripts/hypervisor.sh");
     netns.exec(
         "sh",
         &[

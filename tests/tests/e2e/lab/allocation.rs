@@ -1,0 +1,7 @@
+//! Address allocation, as clients on the LAN see it.
+
+mod crash;
+mod prefixes;
+mod scale;
+mod sharing;
+mod subnets;

@@ -1,0 +1,5 @@
+//! Tests of the lab itself and of the test configuration.
+
+mod cleanup;
+mod oracle;
+mod suites;

@@ -1,0 +1,5 @@
+//! What FerroLB reports: alerts, NodeStates and conditions.
+
+mod alerts;
+mod node_state;
+mod unannounced;

@@ -1,0 +1,6 @@
+//! How a speaker starts, joins its peers and changes its gossip key.
+
+mod join;
+mod secrets;
+mod stale_gossip;
+mod start;
