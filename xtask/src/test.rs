@@ -80,6 +80,9 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     let api = is_whole_suite.then(|| compat::check_api(workspace));
     anyhow::ensure!(status.success(), "the test run failed; see the output above");
     api.transpose()?;
+    if matches!(suite, Suite::Default | Suite::Full) && args.selects_all_unit_tests() {
+        run_doc_examples(workspace)?;
+    }
     if suite == Suite::Default {
         process::note("`cargo xtask test --full`, `--benchmarks` and `--vm`, as root, run the skipped tests");
     }
@@ -137,6 +140,14 @@ pub(crate) fn build(workspace: &Workspace) -> Result<()> {
     })
 }
 
+/// Runs the examples in doc comments, which cargo-nextest does not support.
+fn run_doc_examples(workspace: &Workspace) -> Result<()> {
+    let mut test = workspace.cargo(&["test", "--quiet", "--locked", "--workspace", "--doc"]);
+    test.args(["--features=ferrolb-tests/e2e", "--profile", Profile::Lab.name()]);
+    binaries::configure_lab(&mut test);
+    process::step("running the doc examples", || process::run(&mut test))
+}
+
 impl Args {
     /// Checks that this machine can run the selected tiers.
     pub(crate) fn preflight(&self) -> Result<()> {
@@ -147,6 +158,10 @@ impl Args {
             preflight::check_bridge_netfilter()?;
         }
         Ok(())
+    }
+
+    fn selects_all_unit_tests(&self) -> bool {
+        self.filter.is_empty() && (self.tiers.is_empty() || self.tiers.contains(&Tier::Unit))
     }
 
     fn needs_cluster(&self) -> bool {
