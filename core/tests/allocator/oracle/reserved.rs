@@ -46,6 +46,7 @@ pub(super) fn check_idle(spec: &ClaimSpec) {
 }
 
 /// Checks a Service that has a reservation. Returns false if it has none.
+#[expect(clippy::too_many_lines, reason = "one check after another")]
 pub(super) fn check_service(
     api: &Api,
     service: &Service,

@@ -27,6 +27,7 @@ pub(super) fn sharing(key: &str) -> Value {
 pub(super) type Case = (Refused, &'static str, Value, &'static str);
 
 /// Services and why each is refused.
+#[expect(clippy::too_many_lines, reason = "a table of cases")]
 pub(super) fn refused() -> Vec<Case> {
     vec![
         (

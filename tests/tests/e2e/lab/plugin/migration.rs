@@ -45,6 +45,7 @@ mod strict {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
+    #[expect(clippy::too_many_lines, reason = "follows the manual step by step")]
     async fn cut_over_and_way_back_keep_addresses_and_traffic() -> Result<()> {
         let lab = Lab::builder()
             .process_nodes(2)

@@ -113,6 +113,7 @@ mod strict {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
+    #[expect(clippy::too_many_lines, reason = "one lab goes through all changes")]
     async fn link_changes_select_the_right_interface_and_reannounce() -> Result<()> {
         let lab = start(1).await?;
         let (node, client) = (lab.node("n1")?.netns()?, lab.client_host()?);
