@@ -89,7 +89,8 @@ impl Speakers {
         let (sender, mut changes) = mpsc::channel(8);
         let kind = ApiResource::erase::<DaemonSet>(&());
         let daemon_sets = Api::namespaced_with(self.client.clone(), &self.namespace, &kind);
-        // Must not block readiness: a controller outside a cluster has no such DaemonSet.
+        // The guard belongs to a `Readiness` that nothing reads, so the watch cannot make the controller unready. A
+        // controller outside a cluster has no such DaemonSet.
         let guard = Readiness::new().guard("list of DaemonSets");
         let watch = Watch::new(daemon_sets, guard, &self.metrics).labels(SPEAKER_LABELS);
         let mut leadership = self.leadership.clone();
@@ -102,7 +103,7 @@ impl Speakers {
                     change = changes.recv() => match change {
                         Some(change) => {
                             let is_down = all_down(&mut daemon_sets, &change, expects_daemon_set);
-                            // The reconciler stops first at shutdown.
+                            // Sending fails at shutdown, when the reconciler has already stopped.
                             let _ = updates.send(Update::SpeakersDown(is_down)).await;
                             monitor.apply(change, Instant::now());
                         }

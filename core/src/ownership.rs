@@ -136,6 +136,8 @@ impl Ownership {
     pub fn new(config: Config, now: Time) -> Self {
         let Config { node, boot, timing } = config;
         let mut timers = Timers::new(timing);
+        // The periodic tasks: comparing record versions with peers, reporting the VIPs that clients have resolved,
+        // and dropping expired state.
         timers.set(Timer::Digest, now + timing.digest);
         timers.set(Timer::Demand, now + timing.check);
         timers.set(Timer::Purge, now + timing.purge);

@@ -156,6 +156,7 @@ async fn decide(client: &Client, pods: &Pods, turn: &mut Turn) -> Result<Decisio
         return Ok(Decision::Proceed);
     }
     let obstacle = find_obstacle(client, pods).await?;
+    // The turn comes once there has been no obstacle for a while. The first updated pod skips that wait.
     if turn.has_come(Instant::now(), pods, obstacle.is_some()) {
         return Ok(Decision::Proceed);
     }
@@ -171,6 +172,8 @@ async fn list_pods(client: &Client, args: &Args) -> Result<Pods> {
 /// Describes a pod that holds up the rollout.
 async fn find_obstacle(client: &Client, pods: &Pods) -> Result<Option<String>> {
     for (pod, obstacle) in pods.obstacles() {
+        // Ignore a pod on a NotReady node, unless it was just taking over: the new version may have broken the
+        // node.
         if obstacle.applies_on_unready_node() || is_node_ready(client, &pod.node).await? {
             return Ok(Some(format!(
                 "pod {} on node {} {}",

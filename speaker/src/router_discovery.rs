@@ -68,6 +68,7 @@ impl RouterDiscovery {
             Some(_) => MAX_SOLICITATIONS,
             None => 1,
         });
+        // `None` if no pool follows a prefix. The links then only listen.
         let needed = needed.max();
         let mut frames = Vec::new();
         for interface in interfaces {

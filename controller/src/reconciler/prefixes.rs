@@ -154,7 +154,8 @@ impl PrefixFollower {
         }
     }
 
-    /// Waits for a NodeState to change or a write to finish, and returns the write's Event. Cancel safe.
+    /// Waits for a NodeState to change or a write to finish, and returns the write's Event. Without a follower, it
+    /// never returns. Cancel safe.
     pub(super) async fn advance(follower: Option<&mut Self>) -> Option<KubernetesEvent> {
         let Some(Self { states, writes, .. }) = follower else {
             return std::future::pending().await;
@@ -176,6 +177,7 @@ impl NodeStates {
     fn watch(client: &Client, metrics: &WatchMetrics) -> Self {
         let kind = ApiResource::erase::<NodeState>(&());
         let (sink, changes) = mpsc::channel(8);
+        // Nothing reads this `Readiness`, so the watch cannot make the controller unready.
         let guard = Readiness::new().guard("list of NodeStates");
         let watch = Watch::new(Api::all_with(client.clone(), &kind), guard, metrics);
         let mut task = JoinSet::new();
@@ -257,6 +259,7 @@ async fn send(
             error = error.sentence,
             "Failed to write the pool's prefix; retrying"
         );
+        // `poll` starts no write while this task runs, so sleeping here delays the retry.
         tokio::time::sleep(error.wait.unwrap_or(RETRY)).await;
     }
     None

@@ -217,6 +217,7 @@ impl Opener {
         counter: u64,
         now: Time,
     ) -> Result<Freshness, Rejected> {
+        // An unknown sender, or a known one with a newer boot, has yet to complete the handshake.
         let Some(known) = self.senders.get_mut(&sender).filter(|known| boot <= known.boot) else {
             return Ok(Freshness::Unproven);
         };

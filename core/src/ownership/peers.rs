@@ -206,7 +206,8 @@ impl Peers {
         load
     }
 
-    /// When the next wait for a live peer's missing records ends; `None` if there is nothing to wait for.
+    /// Each live peer gets `timing.sync` to deliver its missing records. Returns the earliest of those deadlines
+    /// that is still ahead.
     pub(crate) fn awaits_records_until(&self, now: Time, timing: &Timing) -> Option<Time> {
         self.live()
             .filter_map(|(_, peer)| peer.published.behind_since)
@@ -244,6 +245,7 @@ impl Peers {
             .by_name
             .entry(node.clone())
             .or_insert_with(|| Peer::new(boot));
+        // The instance is already known, or has just been inserted.
         if boot <= peer.boot {
             return None;
         }
@@ -252,6 +254,7 @@ impl Peers {
         Some(Liveness::Failed(old.published.records))
     }
 
+    /// Handles membership's report that a peer is up.
     pub(crate) fn mark_up(&mut self, now: Time, node: &NodeName) -> Option<Liveness> {
         let peer = self.get_mut(node)?;
         if peer.only_heard_at().is_some() {
@@ -261,6 +264,7 @@ impl Peers {
         peer.connect(now, Presence::Up)
     }
 
+    /// Handles any message from a peer, which keeps the peer live for `timeout`.
     pub(crate) fn mark_heard(&mut self, now: Time, node: &NodeName) -> Option<Liveness> {
         let peer = self.get_mut(node)?;
         if peer.presence == Presence::Up {
@@ -331,6 +335,7 @@ impl Peer {
         }
     }
 
+    /// Makes the peer live. Returns `Joined` if it was down.
     fn connect(&mut self, now: Time, presence: Presence) -> Option<Liveness> {
         let was_down = self.presence == Presence::Down;
         self.presence = presence;
@@ -456,6 +461,7 @@ impl Peer {
     /// Applies changes and returns the entries that were new.
     pub(crate) fn receive_changes(&mut self, now: Time, changes: &Changes) -> Vec<Entry> {
         let entries = self.published.records.apply(changes);
+        // A held entry says that the peer owns the VIP.
         if entries.iter().any(|entry| entry.standing.is_held()) {
             self.published.progress_at = Some(now);
         }

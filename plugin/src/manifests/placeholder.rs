@@ -52,6 +52,7 @@ impl<'a> Placeholder<'a> {
     /// The placeholder with which the text starts, shortened to [`MAX_QUOTED`].
     fn at_start(text: &'a str) -> Option<Self> {
         let up_to = |end: usize| text.get(..text.floor_char_boundary(end.min(MAX_QUOTED)));
+        // Without a closing delimiter, quote only the two opening characters.
         let through = |close: &str| up_to(text.find(close).map_or(2, |start| start + close.len()));
         Some(match text.as_bytes() {
             [b'{', b'{', ..] => Self::Template(through("}}")?),

@@ -160,6 +160,7 @@ fn of_routed(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) -> Opti
     if snapshot.is_bgp_only(address) {
         return None;
     }
+    // BGP works, but the address should also be announced on layer 2.
     let reason = &condition?.reason;
     let message =
         "BGP advertises it, but no node answers ARP or NDP for it, although its pool has a layer2 entry.";
@@ -170,7 +171,8 @@ fn of_routed(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) -> Opti
 /// Further advice for a condition's reason, from objects that the condition's writer does not see.
 fn hint(snapshot: &Snapshot, claim: &AddressClaim, reason: &str) -> Option<String> {
     let installation = &snapshot.installation;
-    match Reason::from_code(reason)? { Reason::NoInterface => {
+    match Reason::from_code(reason)? {
+        Reason::NoInterface => {
             let links = snapshot.node_states.current.values().flat_map(|report| &report.network.interfaces);
             let names: BTreeSet<_> = links.map(|link| &link.name).collect();
             let names = short_list(&Vec::from_iter(&names), MAX_NAMES);
@@ -184,6 +186,7 @@ fn hint(snapshot: &Snapshot, claim: &AddressClaim, reason: &str) -> Option<Strin
             )
         }),
         Reason::NoLocalEndpoint => {
+            // Look for a pod on a node without a speaker. That requires knowing the speakers' DaemonSet.
             installation.workload("speaker")?;
             let slices = snapshot.slices.as_ref()?;
             let slices = snapshot::holders(claim).filter_map(|key| slices.get(&key)).flatten();
@@ -217,6 +220,7 @@ fn of_owner(snapshot: &Snapshot, address: IpAddr, object: String) -> Option<Find
 /// Reports a layer 2 address outside the subnets of its owner's interface, for which the claim's status has no
 /// subnet. An address with a BGP route needs no subnet.
 pub(crate) fn of_subnet(snapshot: &Snapshot, address: IpAddr, claim: &AddressClaim) -> Option<Finding> {
+    // A change of the LAN's IPv6 prefix is the more specific explanation.
     if let Some(finding) = super::prefixes::of_address(snapshot, address, claim) {
         return Some(finding);
     }

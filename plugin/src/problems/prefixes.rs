@@ -78,7 +78,8 @@ pub(super) fn of_address(snapshot: &Snapshot, address: IpAddr, claim: &AddressCl
         .values()
         .filter(|state| state.network.interfaces.iter().any(has_prefix));
     let is_gone = status.subnet.is_none() || link.former_prefixes.contains(&prefix);
-    if !is_gone || 2 * nodes_with_prefix.count() >= states.len() {
+    let half_of_nodes_have_it = 2 * nodes_with_prefix.count() >= states.len();
+    if !is_gone || half_of_nodes_have_it {
         return None;
     }
     let advertised = link.prefixes.first()?;

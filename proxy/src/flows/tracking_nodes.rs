@@ -114,7 +114,8 @@ impl TrackingNodes {
             self.involved.extend(nodes.iter().chain(&audience));
 
             // Skip the nodes that a firewall separates from this one, unless this port's packets may pass anyway.
-            if !port.searches_blocked {
+            let searches_firewalled_nodes = port.searches_blocked;
+            if !searches_firewalled_nodes {
                 nodes.retain(|node| !partition.blocked.contains_key(node));
             }
             audience.retain(|node| {
@@ -133,6 +134,7 @@ impl TrackingNodes {
         for &(node, stage) in &stages {
             if let Stage::New { until } | Stage::Former { until } = stage {
                 self.due = Some(self.due.map_or(until, |due| due.min(until)));
+                // Hold new flows back from these pods; see `WARM_UP`.
                 for pod in port.endpoints.iter_mut().filter(|pod| pod.node == node) {
                     pod.is_new = true;
                 }
@@ -153,6 +155,7 @@ impl TrackingNodes {
         if self.unaware.contains(&(port.frontend, member.address)) {
             return false;
         }
+        // During an upgrade, the peer's release may not know notices for this protocol.
         older_proxies::takes_notices(member, port.frontend.protocol)
     }
 
@@ -176,7 +179,7 @@ impl TrackingNodes {
 
 /// The nodes after and before `own` in a ring that is ordered by address.
 fn ring_neighbors(own: IpAddr, others: impl Iterator<Item = IpAddr> + Clone) -> impl Iterator<Item = IpAddr> {
-    // Going around from `own`, the higher addresses come first.
+    // Going around from `own`, the higher addresses come first, because `false` sorts before `true`.
     let position = |node: &IpAddr| (*node < own, *node);
     let next = others.clone().min_by_key(position);
     let previous = others.max_by_key(position);
@@ -256,7 +259,8 @@ fn next_stages(
     stages
 }
 
-/// Whether a node steers, and its Lease does not rule out retained ports.
+/// Whether a node's Lease (`details`) says that the node steers on some interface, and retains at least one port. A
+/// missing `retained` list stands for all ports.
 fn may_retain(member: &Member<'_>) -> bool {
     member.details.is_some_and(|details| {
         !details.interfaces.is_empty() && details.retained.as_ref().is_none_or(|ports| !ports.is_empty())

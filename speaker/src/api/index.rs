@@ -172,7 +172,7 @@ impl ApiIndex {
         self.pools().any(|(.., has_layer2)| has_layer2) || self.has_local_claim()
     }
 
-    /// The pods behind the VIPs of a snapshot.
+    /// The pods behind the VIPs of a snapshot. They are marked as outdated while a watch is incomplete or failing.
     pub(crate) fn pods(&self, cluster: &ClusterState) -> Pods {
         let lists = self.lists();
         let is_listed = lists.are_complete && (lists.have_endpoints || !self.needs_slices());
@@ -180,7 +180,8 @@ impl ApiIndex {
             .outdated(!is_listed || lists.are_outdated)
     }
 
-    /// Adds each VIP's target for the address check to `pods`. Without `checks_ports`, the targets have no TCP ports.
+    /// Adds to `pods` the ports and pods that the address check, in which speakers probe each other's VIPs, needs
+    /// for each VIP. Without `checks_ports`, the TCP ports are left out.
     pub(crate) fn add_check_targets(&self, pods: &mut Pods, checks_ports: bool) {
         let mut slices = Vec::from_iter(self.slices.iter().map(|(_, slice)| &slice.info));
         slices.sort_by_key(|slice| slice.service());
@@ -233,18 +234,22 @@ impl ApiIndex {
             .claims
             .iter()
             .filter_map(|(_, view)| view.info.as_ref())
-            .filter(|(vip, info)| lists.have_endpoints || !is_local(info) || self.published.contains(vip))
+            .filter(|(vip, info)| {
+                let awaits_endpoints = !lists.have_endpoints && is_local(info);
+                !awaits_endpoints || self.published.contains(vip)
+            })
             .cloned()
             .collect();
         // In a pool of node addresses, the node's kernel is expected to answer, and that is no conflict.
-        for address in self.node_addresses() {
+        for address in self.current_node_addresses() {
             if let Some(claim) = claims.get_mut(&address)
                 && self.is_node_pool(&claim.pool, Family::of(address))
             {
                 Arc::make_mut(claim).detects_conflicts = false;
             }
         }
-        // Mark the claims whose address a pool records as a Node's own.
+        // A pool's status also remembers the addresses that Nodes used to have. Mark the claims of all recorded
+        // addresses, so that only a Node that has the address may announce it.
         for address in self.pools.iter().flat_map(|(_, pool)| &pool.node_addresses) {
             claims
                 .entry(*address)
@@ -360,11 +365,11 @@ impl ApiIndex {
             .collect()
     }
 
-    /// The addresses of the wanted claims that have a holder or a conflict. Node addresses are omitted, because the
-    /// kernel is expected to answer for those.
+    /// The addresses of the claims that match `is_wanted`. Only claims with a holder or a conflict have `info`, and
+    /// count. Node addresses are omitted, because the kernel is expected to answer for those.
     pub(crate) fn vips(&self, is_wanted: impl Fn(&ClaimInfo) -> bool) -> BTreeSet<IpAddr> {
         let vips = self.claims.iter().filter_map(|(_, view)| view.info.as_ref());
-        let of_nodes: BTreeSet<_> = self.node_addresses().collect();
+        let of_nodes: BTreeSet<_> = self.current_node_addresses().collect();
         vips.filter(|(_, claim)| is_wanted(claim))
             .map(|(vip, _)| *vip)
             .filter(|vip| !of_nodes.contains(vip))
@@ -399,7 +404,7 @@ impl ApiIndex {
             .collect()
     }
 
-    fn node_addresses(&self) -> impl Iterator<Item = IpAddr> {
+    fn current_node_addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.nodes.iter().flat_map(|(_, node)| &node.addresses).copied()
     }
 
@@ -409,7 +414,8 @@ impl ApiIndex {
         pool.is_some_and(|pool| {
             pool.addresses.consists_of(
                 family,
-                self.node_addresses().chain(pool.node_addresses.iter().copied()),
+                self.current_node_addresses()
+                    .chain(pool.node_addresses.iter().copied()),
             )
         })
     }

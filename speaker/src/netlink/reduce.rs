@@ -77,6 +77,7 @@ pub(super) fn reduce(
         if let Some(interface) = by_index.get_mut(&index) {
             interface.addresses.push(subnet);
         } else if links_away.contains(&index) && subnet.prefix_len() < subnet.max_prefix_len() {
+            // Remember the subnet of a link that is away. A /32 or /128 is no subnet.
             away.insert(subnet.trunc());
         }
     }
@@ -118,9 +119,10 @@ fn best_routes(usable: &BTreeMap<IfIndex, Interface>, routes: &[RouteMessage]) -
         }
     }
     let best = hops.iter().filter(|(link, family, metric)| {
-        !hops.iter().any(|(other, other_family, other_metric)| {
+        let has_better_route = hops.iter().any(|(other, other_family, other_metric)| {
             other_family == family && other_metric < metric && other.shares_lan(link, *family)
-        })
+        });
+        !has_better_route
     });
     best.map(|(link, family, _)| (link.index, *family)).collect()
 }

@@ -133,6 +133,7 @@ pub(crate) fn set_capabilities(mask: u32) -> io::Result<()> {
     /// `_LINUX_CAPABILITY_VERSION_3`: 64 bits in two halves.
     const VERSION: u32 = 0x2008_0522;
     let header: [u32; 2] = [VERSION, 0];
+    // Effective, permitted and inheritable, for the low half and then the high half.
     let sets: [u32; 6] = [mask, mask, 0, 0, 0, 0];
     // SAFETY: the layouts are those of `cap_user_header_t` and of two `cap_user_data_t`.
     check_long(unsafe { libc::syscall(libc::SYS_capset, header.as_ptr(), sets.as_ptr()) })

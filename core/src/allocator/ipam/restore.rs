@@ -111,8 +111,9 @@ impl Ipam {
         (is_incomplete && restored.awaited.contains(key)).then_some(restored.until)
     }
 
-    /// Gives all deleted pools more time to return before their addresses are released, if the pool `name` is
-    /// itself returning: a restore is then probably under way. Call this before storing that pool.
+    /// Call this before storing the pool `name`. A deleted pool has a grace period before its addresses are
+    /// released. If `name` existed before and is now recreated, a restore is probably under way, so this extends
+    /// the grace periods of the other deleted pools.
     pub(crate) fn await_other_pools(&mut self, name: &PoolName, now: Time) {
         let has_claims = || {
             self.table

@@ -74,6 +74,7 @@ impl ClaimReconciler {
         } else {
             let write = match &state.claim {
                 None => {
+                    // Without holders there is no spec, and no claim to create.
                     let spec = held::spec(cx, address, state, &[])?;
                     Call::CreateClaim(Arc::new(spec))
                 }
@@ -119,6 +120,7 @@ impl ClaimReconciler {
                     progress.is_fenced = false;
                 }
                 if !matches!(call, Call::ReadClaim(_)) {
+                    // The next change may be this write, and must not be blamed on another client.
                     progress.reverts.on_unknown_outcome();
                 }
                 progress.backoff.on_error(now);
@@ -245,7 +247,8 @@ fn next_write(
         };
         let must_fence = !progress.is_fenced && !is_published();
         if must_fence {
-            // A release may still be in flight. Any write makes it fail its version check.
+            // The address is about to enter a Service's status, while an earlier release of the claim may still be
+            // in flight. Changing the timestamp makes that release fail its version check.
             spec.state_since = Some(cx.now.wall);
         }
         (must_fence || spec != claim.spec).then(|| Call::update_claim(claim, spec))
@@ -276,7 +279,9 @@ fn staying_holders(
         if state.holders.contains_key(key) {
             continue;
         }
-        // While the watch lags, this replica may be a deposed leader that does not know the Service's status.
+        // Keep every holder while the watch lags, because this replica may be a deposed leader. Otherwise a holder
+        // leaves once the address is out of its status (`may_begin_release`) and the Service needs no more cleanup
+        // (`may_end_release`).
         let may_leave = !progress.is_ahead_of_watch
             && gate.may_begin_release(cx, key, address)
             && gate.may_end_release(cx, key, address);

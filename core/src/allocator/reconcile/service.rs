@@ -81,6 +81,7 @@ impl ServiceReconciler {
             entry: cx.ipam.services().get(key)?,
         };
         let progress = self.progress.get_mut(key)?;
+        // Forget old reverts. If some remain, reconcile again when they expire.
         progress.reverts.expire(cx.now.time);
         let call = next_patch(cx, view, progress, self.uses_finalizer);
         if let Some(time) = progress.reverts.expires_at() {
@@ -123,8 +124,8 @@ impl ServiceReconciler {
                 if let Stored::Service(service) = *stored {
                     let is_as_patched = status::diff_from_patch(patch, &service.status).is_empty();
                     progress.succeed(patch, &service, is_as_patched, now);
-                    let reported = progress.reported.take().flatten();
-                    report_condition(cx.queue, reported.as_deref(), &service);
+                    let last_reported_condition = progress.reported.take().flatten();
+                    report_condition(cx.queue, last_reported_condition.as_deref(), &service);
                     let written = Written::new(&service, known);
                     return Some((service, written));
                 }
@@ -137,9 +138,11 @@ impl ServiceReconciler {
             }
             Outcome::Unknown => {
                 if is_version_unchanged {
+                    // The patch may still arrive, so fence it with another write.
                     progress.must_write = true;
                 }
                 progress.backoff.on_error(now);
+                // The next change may be this patch, and must not count as a revert.
                 progress.reverts.on_unknown_outcome();
             }
             Outcome::Throttled(_) => {}
@@ -175,6 +178,7 @@ impl ServiceReconciler {
         table: &AddressTable,
         queue: &mut WorkQueue,
     ) {
+        // A Service in the watch no longer counts as departed, but its cleanup may be unfinished.
         let is_cleanup_unconfirmed = self.departed.forget(&after.key, table, queue);
         let progress = self.progress.get_or_default(&after.key);
         match before {
@@ -205,6 +209,7 @@ impl ServiceReconciler {
         let Some(entry) = ipam.services().get(key) else {
             return;
         };
+        // Discard the result of any earlier direct read. `track` queues a new read.
         self.departed.forget(key, ipam.table(), queue);
         if progress.may_need_cleanup(&entry.service) || finalizer::is_ours(ipam.table(), &entry.service) {
             self.departed.track(key, queue);
@@ -236,11 +241,13 @@ impl ServiceReconciler {
         }
     }
 
-    /// Handles a change to a claim that refers to the Service.
+    /// Handles a change to a claim that refers to a departed Service. Requeues the Service, and stops tracking it
+    /// once it is clean and no claim waits for it.
     pub(crate) fn claim_changed(&mut self, key: &ServiceKey, table: &AddressTable, queue: &mut WorkQueue) {
         self.departed.prune(key, table, queue);
     }
 
+    /// Returns the next read or cleanup patch for a departed Service.
     pub(crate) fn reconcile_departed(
         &self,
         cx: &mut Context<'_>,
@@ -281,6 +288,7 @@ impl ReleaseGate for ServiceReconciler {
         }
         match cx.ipam.services().get(key).zip(self.progress.get_mut(key)) {
             Some((entry, progress)) if entry.service.request.eligibility != Eligibility::ForeignClass => {
+                // Wait while the address is in the status, or one of our own patches could add it.
                 if !progress.has_released(entry, address) {
                     return false;
                 }
@@ -303,7 +311,9 @@ impl ReleaseGate for ServiceReconciler {
             // The Service is missing from the watch, or has another class and is not patched. Only a direct read can
             // rule out that the watch lags and the Service is ours again.
             Some(_) | None => match self.departed.track(key, cx.queue) {
+                // The Service is deleted or no longer ours.
                 Lookup::Gone | Lookup::Clean | Lookup::NeedsCleanup(_) => true,
+                // The read is pending, or has shown that the Service is still ours.
                 Lookup::Unread | Lookup::Present => false,
             },
         }
@@ -320,13 +330,17 @@ impl ReleaseGate for ServiceReconciler {
                     && !awaits_cleanup
                     && !finalizer::blocks_release(cx.ipam.table(), entry, self.uses_finalizer)
             }
+            // The Service has another class now, and our condition or annotation has yet to be removed.
             Some((entry, progress)) if progress.may_have_condition_or_annotation(&entry.service) => false,
+            // A direct read must confirm that nothing is left to clean up.
             Some(_) | None => self.departed.track(key, cx.queue).is_clean(),
         }
     }
 }
 
 impl Written {
+    /// `known` is the Service from the watch. If it is newer than the response to our patch, any difference between
+    /// the two was written by another client.
     fn new(response: &Service, known: &Service) -> Self {
         let overwritten = if response.resource_version.is_older_than(&known.resource_version) {
             Fields::between(&response.status, &known.status)
@@ -363,11 +377,13 @@ fn next_patch(
         // The claims must list the Service before its addresses enter the status.
         return None;
     };
+    // `desired` is `None` if the Service needs no patch. `diff` has the fields that the patch would change.
     let mut desired = view.status_to_write(progress, finalizer);
     let mut diff = Fields::FINALIZER.when(finalizer != FinalizerEdit::Keep);
     if let Some(desired) = &desired {
         diff |= desired.diff(&service.status);
     }
+    // Find out which of those fields differ because another client has undone our last patch.
     let manager = service.status.other_manager.as_deref();
     let reverted = progress.reverts.detect(diff, manager, now);
     if !reverted.is_empty() {
@@ -390,6 +406,7 @@ fn next_patch(
     {
         return cx.defer(Task::Service(service.key.clone()), time);
     }
+    // Save the condition from before the patch, so that `finish` can tell whether to publish an Event.
     progress.remember_condition(service);
     let patch = desired.into_patch(service, progress.must_write, finalizer, cx.now.wall);
     Some(Call::PatchService(Arc::new(patch)))

@@ -83,6 +83,7 @@ impl SplitBrain {
         suspect.answers |= answers;
         let timeout = context.timers.timing().digest_timeout();
         context.timers.requeue_at(now + timeout, vip);
+        // Gossip worked recently. Ask for a new digest, so that `review` can tell whether it still does.
         has_gossip.then_some(Reaction::RequestDigests)
     }
 

@@ -101,7 +101,8 @@ impl Link {
         self.verdict.is_cut_off() || self.misplacement.is_confirmed() || self.split.is_confirmed()
     }
 
-    /// Whether to ask the peers for their reference hosts: no router answers, or its answer may come from the main LAN.
+    /// Whether to ask the peers for their reference hosts. That is needed if no router answers, or if this link may
+    /// be plugged into the main LAN, where a router's answer proves nothing.
     pub(super) fn needs_control(&self) -> bool {
         self.reference_kind() != Some(HostKind::Router) || self.misplacement.is_suspected()
     }
@@ -126,6 +127,7 @@ impl Link {
         } else {
             &[]
         };
+        // `Misplacement` and `Split` probe peers of their own choice, and need those replies too.
         let peer = self.misplacement.awaited().map(|peer| peer.address);
         self.targets
             .keys()
@@ -188,7 +190,8 @@ impl Link {
         }
         let heard = self.reference_kind();
 
-        // `Split` tells which of two nodes is on the wrong VLAN by querying the router, so it gets no peer without one.
+        // `Split` probes the next peer. If that peer stops answering, `Split` sends an IP query to the router to
+        // learn which of the two nodes is on the wrong VLAN. So give it a peer only while that query is possible.
         let can_query_router = heard == Some(HostKind::Router) && self.router_query().is_some();
         self.split
             .end_round(if can_query_router { next_peer } else { None });
@@ -257,7 +260,8 @@ impl Link {
         frames
     }
 
-    /// The known hosts that would be better than the reference host, then that host, and then the control.
+    /// The next round's targets: the known hosts that would be better than the reference host, the reference host
+    /// itself, and the control. An address may appear twice.
     fn next_targets(&self) -> Vec<IpAddr> {
         // Each round in which nothing answers tries one more peer.
         let peer_count = self.rounds_without_reference_host.min(MAX_PEERS);
@@ -275,7 +279,8 @@ impl Link {
             .collect()
     }
 
-    /// The echo to this node's main link, and the probes of the peer that [`Misplacement`] awaits.
+    /// The frames for [`Misplacement`]: the echo to this node's main link, and probes of a peer whose link is known
+    /// to work.
     fn misplacement_probes(&self) -> Vec<Frame> {
         let mut frames = Vec::new();
         // The echo asks for an address that is probed anyway, so that it passes the socket's filter.

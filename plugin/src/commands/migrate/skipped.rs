@@ -124,6 +124,8 @@ fn embedded(product: &Product, object: &Manifest) -> Option<Finding> {
     Some(finding.with_fix("Pipe the rendered manifests into -f -, or run without -f."))
 }
 
+/// Searches `value`, the content of the field `key`, for an object of one of these kinds. The object may be nested,
+/// be YAML inside a string, or be the `target` of a patch.
 fn find_kind(kinds: &[&'static str], key: &str, value: &Value) -> Option<&'static str> {
     let kind = |name: &str| kinds.iter().copied().find(|known| *known == name);
     match value {

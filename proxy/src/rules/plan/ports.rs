@@ -48,6 +48,7 @@ impl<'a> Planner<'a> {
                 .or_default()
                 .extend(&port.tracking_nodes);
         }
+        // The delegates are the peers that may steer for this node while its proxy is down.
         let mut all_nodes = BTreeSet::from_iter(steering.delegates.iter().copied());
         for (vip, mut nodes) in nodes_by_vip {
             nodes.sort_unstable();
@@ -91,14 +92,15 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The node that gets the segments of unknown connections, which would otherwise be reset. A reset helps only if
-    /// the client can reconnect to another pod. So this is the node of a port's only endpoint, unless it has no rules
-    /// (`Absent`), or a silent node that has all the endpoints.
+    /// The node that gets the segments of unknown connections, which would otherwise be reset. A reset helps only
+    /// if the client can reconnect to another pod.
     fn only_node(&self, port: &ServicePort) -> Option<IpAddr> {
         let (first, others) = port.endpoints.split_first()?;
         let state = self.steering.peers.get(&first.node).copied();
         let is_only = match others {
+            // The port has one pod. Its node qualifies unless it has no steering rules (`Absent`).
             [] => state != Some(PeerState::Absent),
+            // The port has several pods, but all are on one node that has stopped answering.
             _ => state.is_some_and(PeerState::is_silent) && others.iter().all(|pod| pod.node == first.node),
         };
         is_only.then_some(first.node)
@@ -111,6 +113,7 @@ impl<'a> Planner<'a> {
         if port.endpoints.is_empty() {
             self.record_diverted(port);
         }
+        // The port's new flows are left to kube-proxy.
         if port.is_fallback() {
             self.include(Set::Fallbacks, frontend);
             return;
@@ -145,8 +148,9 @@ impl<'a> Planner<'a> {
     fn add_affinity(&mut self, affinity: &Affinity<'_>, usable: &[&Endpoint], select_node: Chain) {
         let steering = self.steering;
         let frontend = affinity.port.frontend;
-        // The nodes that clients may return to. A node that has only just got a pod may remember clients that have
-        // moved on since. An `Expired` node has lost its proxy, and leaves new flows to kube-proxy.
+        // Clients may return to the node of any usable pod, with two exceptions. A node that has only just got a
+        // pod may remember clients that have moved on since. An `Expired` node has lost its proxy, and leaves new
+        // flows to kube-proxy.
         let bindable = usable
             .iter()
             .filter(|pod| !pod.is_new && steering.priority(pod.node) != Some(Priority::Expired))

@@ -87,8 +87,8 @@ impl ProxyReport {
         now.duration_since(self.renewed_at).unsigned_abs() >= EXPIRY
     }
 
-    /// Whether the proxy has stopped. Neither sign suffices alone: the Lease also expires in an API server outage,
-    /// and the health check may also cover another proxy, such as kube-proxy.
+    /// Whether the proxy has stopped. `is_unhealthy` is the result of polling `--proxy-health-url`. Neither sign
+    /// suffices alone: the Lease also expires in an API server outage, and that URL may also cover kube-proxy.
     fn has_stopped(&self, is_unhealthy: bool, now: Timestamp) -> bool {
         is_unhealthy && self.is_expired(now)
     }
@@ -146,6 +146,7 @@ pub(super) async fn publish_steered_services(
     published: watch::Sender<Arc<Protection>>,
 ) {
     loop {
+        // Also wake up without a new report, to notice that the Lease has expired.
         let _due = timeout(RENEW_INTERVAL, latest::changed(&mut reports)).await;
         let report = reports.borrow_and_update().clone();
         let has_stopped = report.has_stopped(*is_unhealthy.borrow(), clock::timestamp());

@@ -77,7 +77,8 @@ impl Cluster {
         vips: &BTreeMap<IpAddr, Candidacy>,
         is_healthy: bool,
     ) -> ClusterState {
-        // Gossip starts with the first address, which may come long after the process at boot.
+        // At boot, the node may get its first address long after this process starts. Gossip needs that address, so
+        // keep restarting the search for peers until then.
         if self.gossip_address.is_none() {
             self.discovering_until = Some(now + DISCOVERY);
         }

@@ -50,6 +50,7 @@ impl Decider<'_> {
         reserved: BTreeSet<IpAddr>,
     ) -> Result<(Requirements, Option<Refusal>), Denied> {
         check_one_per_family(&reserved)?;
+        // The requested and the reserved addresses together. `None` without a request, or if the two conflict.
         let requested = requirements.requested_with(&reserved);
         let mut merged = Requirements {
             need: requirements.need,
@@ -58,6 +59,7 @@ impl Decider<'_> {
             reserved,
         };
         let reserved = &merged.reserved;
+        // For each IP family, the best address that the Service holds and that the reservations allow.
         let held = self.best_held(|entitlement| merged.allows(entitlement.address, &entitlement.pool));
         // If the status has every wanted family and every reserved address, those addresses stay, even if their pool
         // has been split since. Otherwise all addresses must come from the pool of the reservation.
@@ -72,6 +74,7 @@ impl Decider<'_> {
         } else {
             Some(self.common_pool(requirements, reserved, &held)?)
         };
+        // The Service waits until it may take every reserved address.
         let missing: Vec<IpAddr> = reserved
             .iter()
             .copied()
@@ -88,6 +91,7 @@ impl Decider<'_> {
             // The requested addresses conflict with the reserved ones.
             Some(overrides(asked, reserved))
         } else if let Some(asked) = &requirements.pool {
+            // The requested pool is overridden if an address comes from another one.
             let other_pool = match &pool {
                 Some(pool) if pool == asked => None,
                 Some(pool) => Some(pool),
@@ -120,13 +124,16 @@ impl Decider<'_> {
             pools.insert(pool);
         }
         let families = held.keys().copied().map(Family::of).collect();
-        match (pools.pop_first(), pools.pop_first()) {
-            (Some(pool), None) if self.pools.contains(&pool) || requirements.need.is_met_by(&families) => {
-                Ok(pool)
+        let is_one_pool = pools.len() == 1;
+        match pools.pop_first() {
+            Some(pool) if is_one_pool => {
+                if self.pools.contains(&pool) || requirements.need.is_met_by(&families) {
+                    return Ok(pool);
+                }
+                // The pool was just deleted, and cannot supply the family that the Service still lacks.
+                Err(messages::pool_not_found(&pool, self.pools).into())
             }
-            // The pool was just deleted and cannot supply the other family.
-            (Some(pool), None) => Err(messages::pool_not_found(&pool, self.pools).into()),
-            (_, _) => Err(in_two_pools(reserved).into()),
+            _ => Err(in_two_pools(reserved).into()),
         }
     }
 

@@ -61,8 +61,8 @@ pub(crate) enum Bucket {
 
 impl AddressState {
     pub(crate) fn bucket(&self) -> Bucket {
-        let is_named = self.claim.as_ref().is_some_and(|claim| !claim.is_vacant());
-        if !self.holders.is_empty() || is_named {
+        let claim_has_holders = self.claim.as_ref().is_some_and(|claim| !claim.is_vacant());
+        if !self.holders.is_empty() || claim_has_holders {
             Bucket::Assigned
         } else if self.is_idle_reservation() {
             Bucket::Reserved
@@ -228,7 +228,8 @@ impl AddressState {
         })
     }
 
-    /// Whether no intended holder is left, and the Service will become the claim's last holder.
+    /// Whether no intended holder is left, and the Service will become the claim's last holder. Of several Services
+    /// that the claim lists, the first one does.
     pub(crate) fn is_last_holder(&self, key: &ServiceKey) -> bool {
         let first = self.claim.as_ref().and_then(|claim| claim.spec.holders.first());
         self.holders.is_empty() && first.is_some_and(|first| first.service == *key)
@@ -258,6 +259,8 @@ impl AddressState {
         if !has_sharing_key {
             return None;
         }
+        // A joining Service must be compatible with the intended holders, and with any other Services that the
+        // stored claim still lists.
         let agreed = self.holders.iter().map(|(key, terms)| (key, terms.as_ref()));
         let recorded: Vec<(&ServiceKey, SharingSpec)> = self
             .other_claim_entries(first)

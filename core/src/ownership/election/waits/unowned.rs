@@ -135,6 +135,7 @@ pub(super) struct UnownedVip<'a> {
     pub(super) peer: PeerState,
     /// The datapath carries the VIP's connections, so a move breaks none.
     pub(super) is_steered: bool,
+    /// When one of this node's links last came up.
     pub(super) link_up: LinkUp,
     /// The wait that was in effect after the VIP was last reconciled.
     pub(super) previous: Option<&'a Wait>,
@@ -241,6 +242,7 @@ impl UnownedVip<'_> {
     ///
     /// A steered VIP waits only if the node has been silent.
     fn speaker_restarting(&self) -> Option<Delay> {
+        // Zero unless the node has returned from a silence since the loss.
         let silence = self.peer.returned_at.saturating_since(self.former.lost_at);
         if self.is_steered && silence.is_zero() {
             return None;
@@ -268,14 +270,16 @@ impl UnownedVip<'_> {
         Some(self.after_loss(Reason::PausedBefore, self.peer.pause))
     }
 
-    /// Whether the wait for a pause would follow the wait for the pods' node, or delay a VIP that has already stopped
-    /// waiting. Once another node has a pod, the VIP should move, even if the former owner has paused before.
+    /// Whether the VIP should move although the former owner has paused before.
     fn is_too_late_for_pause_grace(&self) -> bool {
+        // The VIP has only just lost its owner, so the wait may begin.
         if self.now <= self.former.lost_at {
             return false;
         }
         match self.previous {
+            // A VIP that has waited for its pods' node should move as soon as another node has a pod.
             Some(previous) => previous.reason == Reason::PodsNodeSilent,
+            // A VIP that has stopped waiting does not start again.
             None => true,
         }
     }

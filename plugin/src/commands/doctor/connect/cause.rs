@@ -155,6 +155,7 @@ impl Failure<'_> {
     fn cause(&self) -> Cause {
         let address = self.first.address;
         let outcome = self.first.result;
+        // `source` is this machine's address. Without one, the failure is on this machine.
         let source = match (self.first.source, outcome) {
             (None, Outcome::NoRoute) => {
                 return cause(
@@ -194,13 +195,14 @@ impl Failure<'_> {
                 ),
             );
         }
-        if self.first.is_udp && self.ports == [udp::DNS] && self.has_answer(|other| other == address) {
+        if self.first.is_udp && self.ports == [udp::DNS] && self.address_answers() {
             return cause(
                 "Another port of the address answers. The likely cause is a DNS server that ignores this client, or a firewall that drops UDP.",
                 "Let the server answer other networks than its own, as with Pi-hole's listening mode ALL, and allow UDP port 53.",
             );
         }
-        if self.snapshot.is_advertised(address) && self.snapshot.subnet(address).is_none() {
+        let is_on_owners_subnet = self.snapshot.subnet(address).is_some();
+        if self.snapshot.is_advertised(address) && !is_on_owners_subnet {
             return self.on_bgp(source);
         }
         let Some(owner) = self.snapshot.owner_details(address) else {
@@ -216,17 +218,15 @@ impl Failure<'_> {
     fn on_layer2(&self, owner: &ClaimOwner, source: IpAddr) -> Cause {
         let address = self.first.address;
         let outcome = self.first.result;
-        if self.has_answer(|other| other == address) {
+        if self.address_answers() {
             return self.blame_firewall(
                 owner,
                 "Another port of the address answers, so ARP and routing work.",
             );
         }
-        if let Some(cause) = self
-            .first
-            .working_node
-            .as_ref()
-            .and_then(|node| self.by_node_port(owner, node, source))
+        // After a timeout, the Service's node ports were tried too. `working_node` is a node where one connected.
+        if let Some(node) = &self.first.working_node
+            && let Some(cause) = self.by_node_port(owner, node, source)
         {
             return cause;
         }
@@ -269,7 +269,7 @@ impl Failure<'_> {
         }
     }
 
-    /// The cluster's first problem that can have this outcome.
+    /// Runs the checks of the cluster's objects that could explain this outcome, and returns the first finding.
     fn cluster_problem(&self, source: IpAddr) -> Option<Finding> {
         let snapshot = self.snapshot;
         let key = &self.first.service;
@@ -281,19 +281,23 @@ impl Failure<'_> {
         found.extend(self.failed_check());
         found.extend(problems::bgp::of_route(snapshot, self.routing, address));
         found.extend(owner.and_then(|node| problems::nodes::unreachable(snapshot, node)));
-        if !self.has_answer(|other| other == address) {
+        if !self.address_answers() {
+            // The address may be outside the subnets of its owner's interface.
             found.extend(problems::of_subnet(snapshot, address, claim));
         }
         let outcome = self.first.result;
         if outcome == Outcome::Timeout {
+            // The Service's `loadBalancerSourceRanges` may exclude this machine.
             found.extend(problems::filters::of_client(key, self.service, source));
         }
+        // The problems between the address and the pods, such as missing endpoints.
         let traffic = problems::of_traffic(snapshot, key, self.service, &[address], Severity::Error);
         found.extend(
             traffic
                 .into_iter()
                 .filter(|finding| match Reason::from_code(&finding.reason) {
-                    // This finding is about the LAN's hosts, and this machine's own address was checked above.
+                    // The source ranges exclude hosts of the LAN. Only this machine matters here, and `of_client`
+                    // has checked it.
                     Some(Reason::SourceNotAdmitted) => false,
                     // The owner sends "host unreachable" if it cannot reach the pod's node. The other problems
                     // take effect only after ARP has succeeded.
@@ -302,8 +306,7 @@ impl Failure<'_> {
                 }),
         );
         // If the owner's node port or another port works, so does its return path.
-        let replies_arrive =
-            self.has_answer(|other| other == address) || self.first.working_node.as_deref() == owner;
+        let replies_arrive = self.address_answers() || self.first.working_node.as_deref() == owner;
         // With the datapath, each pod's node replies, and only some of those nodes may lack a return path.
         let may_lose_some = self.first.is_partial() && is_steered(self.service);
         let may_lose_replies = !replies_arrive || may_lose_some;
@@ -327,10 +330,10 @@ impl Failure<'_> {
                 !self.first.is_udp && self.ports.iter().any(|port| check.port == Some(i32::from(*port)));
             snapshot.owner(address) == Some(node)
                 && match Reason::from_code(&check.reason) {
-                    // A closed port explains only a refusal at that port. Other failures explain any outcome,
-                    // except a refusal at another port.
                     Some(Reason::PortClosed) => is_refused && has_port,
-                    _ => !is_refused || has_port,
+                    // A refusal is explained only by a check that failed at the same port.
+                    _ if is_refused => has_port,
+                    _ => true,
                 }
         })?;
         problems::checks::of_failure(snapshot, address, node, check)
@@ -361,8 +364,11 @@ impl Failure<'_> {
                 format!("{fix} Or run: kubectl ferrolb move {address} {working}"),
             ));
         }
-        // The owner works at its own address. If other nodes can also resolve the VIP, suspect the ARP or NDP entry
-        // of the last hop. Otherwise the node port proves nothing.
+        if !self.check.resolves() {
+            return None;
+        }
+        // The owner works at its own address, and other nodes resolve the VIP. That leaves the ARP or NDP entry
+        // on the last hop before the owner.
         let host = self.remote_lan(source).map_or("this machine", |_| "the router");
         let cause = format!(
             "The node port works on {node}, and the address check has found no fault in ARP or NDP. The likely cause is a static ARP or NDP entry on {host}, or a firewall rule for this address."
@@ -372,7 +378,12 @@ impl Failure<'_> {
             list(&owner.mac_address),
             self.datapath_hint()
         );
-        self.check.resolves().then_some((cause, fix))
+        Some((cause, fix))
+    }
+
+    /// Whether any attempt, at any port of the failed address, connected or was refused.
+    fn address_answers(&self) -> bool {
+        self.has_answer(|other| other == self.first.address)
     }
 
     /// Whether a packet came back from one of these addresses.
@@ -424,7 +435,7 @@ impl Failure<'_> {
         );
         match outcome {
             Outcome::Stalled if is_on_lan => cause(BYPASS, AVOID_BYPASS),
-            _ if self.has_answer(|other| other == address) => cause(
+            _ if self.address_answers() => cause(
                 "Another port of the address answers, so routing works. The likely cause is a firewall on the router or the nodes.",
                 ALLOW,
             ),

@@ -32,6 +32,7 @@ pub(super) fn allocation(selector: &LabelSelector) -> (Allocation, bool) {
                 values: Some(vec![namespace]),
             }),
     );
+    // Kubernetes gives every Namespace this label, with its name as the value.
     for requirement in &mut by_namespace {
         requirement.key = "kubernetes.io/metadata.name".to_owned();
     }
@@ -60,15 +61,16 @@ fn non_empty(labels: Labels, expressions: Vec<LabelSelectorRequirement>) -> Opti
 pub(super) fn selects_pool_services(policy: &Selector, pool: &Selector) -> Option<bool> {
     let mut result = Some(true);
     for wanted in &policy.requirements {
-        let known = || {
-            pool.requirements
-                .iter()
-                .filter_map(|given| implies(given, wanted))
-        };
-        if known().any(|is_met| !is_met) {
+        let implied: Vec<bool> = pool
+            .requirements
+            .iter()
+            .filter_map(|given| implies(given, wanted))
+            .collect();
+        if implied.contains(&false) {
             return Some(false);
         }
-        if known().next().is_none() {
+        if implied.is_empty() {
+            // The pool leaves this requirement open, but a later one may still exclude all Services.
             result = None;
         }
     }

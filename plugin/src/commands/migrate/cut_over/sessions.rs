@@ -59,11 +59,19 @@ impl Sessions {
         }
         // If layer 2 announces every pool that BGP does, a failed check only drops BGP from the cut-over.
         let is_optional = layer2_suffices(migration);
-        match Self::check(client, snapshot, namespace, migration, wait).await {
-            Ok(_) if is_optional && has_errors(&migration.findings) => {}
-            Err(error) if is_optional => migration.findings.push(Finding::skipped("BGP", &error)),
-            checked => return checked.map(Some),
+        let checked = Self::check(client, snapshot, namespace, migration, wait).await;
+        if !is_optional {
+            return checked.map(Some);
         }
+        match checked {
+            Ok(sessions) => {
+                if !has_errors(&migration.findings) {
+                    return Ok(Some(sessions));
+                }
+            }
+            Err(error) => migration.findings.push(Finding::skipped("BGP", &error)),
+        }
+        // Turn the BGP errors into warnings, and report that the migration continues with layer 2 alone.
         bgp::leave_out(&mut migration.findings);
         Ok(None)
     }
@@ -88,6 +96,7 @@ impl Sessions {
             let secrets = client.api::<Secret>().constrain(bgp::secret_namespace(snapshot));
             match client.find(secrets.get(PASSWORDS_SECRET)).await {
                 Ok(secret) => {
+                    // Replace the general reminder to create the Secret with what is actually missing.
                     findings.retain(|finding| !finding.is(Reason::SecretNeeded));
                     findings.extend(missing_passwords(bgp, secret.as_ref(), snapshot));
                 }
@@ -132,6 +141,7 @@ impl Sessions {
         // If layer 2 suffices and FerroLB has no BGPPeers yet, BGP errors become warnings. Once it has peers, the
         // routers depend on FerroLB's sessions, so the errors remain errors.
         let has_peers = self.creates_peers() || !self.existing.is_empty();
+        // `hand_over` overwrites the conclusion, so save it for the case that only BGP fails.
         let layer2_conclusion =
             (layer2_suffices(migration) && !has_peers).then(|| migration.conclusion.clone());
         self.hand_over(client, snapshot, migration, wait).await?;
@@ -163,6 +173,7 @@ impl Sessions {
                 time_out(migration, &late, "FerroLB's controller did not adopt it", wait);
             }
         }
+        // Drop the advance warning that the sessions will restart. `report` describes their actual state.
         migration
             .findings
             .retain(|finding| !finding.is(Reason::SessionsRestart));
@@ -201,6 +212,7 @@ impl Sessions {
                 }
                 return true;
             }
+            // After an error, do not ask the user to stop MetalLB.
             Speakers::Running(_) if !is_prepared => {}
             Speakers::Running(commands) => {
                 let message = format!(
@@ -242,7 +254,8 @@ impl Sessions {
 /// The conclusion if the cut-over fails after MetalLB's sessions have ended.
 const FAILED: &str = "The cut-over is incomplete, and MetalLB's speakers are stopped. Fix the errors, or delete FerroLB's BGPPeers and then start the speakers.";
 
-/// Whether the cut-over can succeed without BGP. If so, there is no error yet, so any later error concerns BGP.
+/// Whether layer 2 announces every pool that BGP does, and the migration has no error so far. Callers ask before a
+/// BGP step, so that they can attribute any later error to BGP.
 fn layer2_suffices(migration: &Migration) -> bool {
     migration.bgp.is_optional && !has_errors(&migration.findings)
 }
@@ -280,6 +293,7 @@ fn sessions(snapshot: &Snapshot) -> impl Iterator<Item = (&str, &[BgpSession])> 
     reports.map(|(node, report)| (node.as_str(), report.bgp.as_slice()))
 }
 
+/// The addresses that no node advertises yet. `routes` has the BGPAdvertisements that cover each address.
 fn unrouted(snapshot: &Snapshot, routes: &Routes) -> Vec<IpAddr> {
     let is_unrouted = |(address, covering): &(&IpAddr, &BTreeSet<String>)| {
         let covering: Vec<_> = covering.iter().map(String::as_str).collect();

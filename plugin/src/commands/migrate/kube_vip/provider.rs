@@ -22,7 +22,9 @@ const GLOBAL: &str = "global";
 
 /// The addresses of one key, or of several with the same addresses and interface.
 pub(super) struct Ranges {
+    /// The object and key, for messages.
     pub(super) origin: String,
+    /// The name for the pool.
     pub(super) name: String,
     /// The namespaces that may use the addresses. Empty for all namespaces.
     pub(super) namespaces: BTreeSet<String>,
@@ -30,6 +32,7 @@ pub(super) struct Ranges {
     pub(super) interfaces: Vec<String>,
 }
 
+/// The ConfigMap's keys and values, and the object that defines them.
 struct Data<'a> {
     object: &'a Manifest,
     entries: Environment,
@@ -48,6 +51,8 @@ pub(super) fn namespace(workload: &Workload) -> Option<&str> {
     })
 }
 
+/// Whether an object looks like the provider's ConfigMap. It needs a `cidr-` or `range-` key, and either `vip` in
+/// its name or an address range in that key.
 pub(super) fn is_config_map(object: &Manifest) -> bool {
     let is_pool = |(key, value): (&String, &Value)| {
         let first = value
@@ -67,6 +72,7 @@ fn pool_scope(key: &str) -> Option<&str> {
 
 /// The ranges of the keys that the provider uses. Reports the other keys.
 pub(super) fn read(source: &Source, agents: &Agents, findings: &mut Vec<Finding>) -> Result<Vec<Ranges>> {
+    // Report the provider's flags and environment variables that this command does not know.
     for object in &source.objects {
         let names = container(object).map(|provider| unknown::of_container(provider, known::PROVIDER));
         findings.extend(unknown::finding(object, names.unwrap_or_default()));
@@ -168,6 +174,7 @@ fn select<'a>(source: &'a Source, findings: &mut Vec<Finding>) -> Result<Option<
         );
     }
     Ok(definitions.pop().map(|(object, data)| {
+        // Warn about template expressions or variables that were never substituted.
         findings.extend(data.and_then(|data| fields::placeholder(object, data)));
         let entries = environment(data);
         Data { object, entries }
@@ -183,6 +190,8 @@ fn container(object: &Manifest) -> Option<&Value> {
 /// The name of the ConfigMap that the provider reads, or `None` if the input lacks the provider. Also reports the
 /// provider's class.
 fn config_map_name(source: &Source, findings: &mut Vec<Finding>) -> Option<String> {
+    // The provider is defined by a workload or by its chart's values. Each gives the defining object, the
+    // environment variables, and the ConfigMap's default name.
     let workloads = source
         .objects
         .iter()
@@ -204,7 +213,9 @@ fn config_map_name(source: &Source, findings: &mut Vec<Finding>) -> Option<Strin
             let setting = settings::class("kube-vip", class, &source.snapshot);
             findings.extend(settings::findings(&object.describe(), Vec::from_iter(setting)));
         }
-        name = get("KUBEVIP_CONFIG_MAP").or(default).map(str::to_owned).or(name);
+        if let Some(configured) = get("KUBEVIP_CONFIG_MAP").or(default) {
+            name = Some(configured.to_owned());
+        }
     }
     name
 }
@@ -248,11 +259,10 @@ impl Data<'_> {
     /// Reports a key that lists no addresses, if FerroLB would behave differently.
     fn check_option(&self, origin: String, key: &str, value: &str) -> Option<Finding> {
         let (message, fix) = if let Some(scope) = key.strip_prefix("interface-") {
-            if scope == GLOBAL
-                || self
-                    .key_for(scope)
-                    .is_some_and(|key| pool_scope(&key) == Some(scope))
-            {
+            let has_own_pool = self
+                .key_for(scope)
+                .is_some_and(|key| pool_scope(&key) == Some(scope));
+            if scope == GLOBAL || has_own_pool {
                 return None;
             }
             (

@@ -1,5 +1,7 @@
 //! MetalLB's three configuration formats: IPAddressPools with advertisements, the AddressPool resource of
 //! version 0.11 and later, and the ConfigMap of versions before 0.13.
+//!
+//! Each `rest` field collects the keys that its struct does not name.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde::Deserialize;

@@ -64,7 +64,8 @@ pub(crate) struct Finding {
 
 pub(super) struct ServiceCases {
     cases: BTreeMap<Subject, Case>,
-    /// What the main verdict's trials have shown about other clients.
+    /// Accumulates what the main verdict's trials show about other clients. Its `verdict()` is the extent that
+    /// repeated trials have confirmed.
     extent_evidence: Evidence<Extent>,
     /// The working clients that the peers have published in their Leases.
     served_by_peers: Vec<Subject>,
@@ -138,7 +139,7 @@ impl ServiceCases {
         })
     }
 
-    /// Takes over what the previous process found.
+    /// Recreates the verdicts that the proxy had before it restarted.
     pub(super) fn restore(&mut self, now: Duration, finding: &Finding) {
         for (&client, &step) in finding.clients.iter().take(MAX_VERDICTS) {
             let subject = Subject {
@@ -174,8 +175,9 @@ impl ServiceCases {
     /// Records that a real client has connected on the direct path, which shows that not all clients are blocked.
     pub(super) fn note_direct_connection(&mut self, now: Duration, subject: Subject) {
         self.extent_evidence.observe(now, Outcome::Passed);
-        // The real connection outweighs this client's failed trials. Remove the case: a cleared one would block a new
-        // suspicion for some seconds, although the client may still fail on another pod.
+        // The client has failed trials but no verdict for them yet, and the real connection outweighs those trials.
+        // Remove the case instead of calling `Case::clear`, which suppresses new suspicions for some seconds: the
+        // client may still fail on another pod.
         if self.cases.get(&subject).is_some_and(Case::is_confirming) {
             self.cases.remove(&subject);
         }
@@ -289,12 +291,13 @@ impl ServiceCases {
         if !self.is_full() {
             return tested;
         }
-        // The table is full, so only a fallback of the whole Service can help further blocked clients. Do that if no
+        // `MAX_VERDICTS` is reached, so only a fallback of the whole Service can help further blocked clients. Do that if no
         // known client works, or if the cause is a wrong route on this node, which is not an access policy.
         let is_wrong_route = self
             .main_verdict()
             .is_some_and(|main| main.fault.cause == Cause::NodeRoute);
-        if tested.is_some() || is_wrong_route {
+        let blocks_all_known_clients = tested.is_some();
+        if blocks_all_known_clients || is_wrong_route {
             return Some(Extent::All);
         }
         // A filter that admits some clients is probably deliberate, so those clients keep the direct path.
@@ -336,7 +339,7 @@ impl ServiceCases {
         endpoint_count: usize,
     ) -> Option<Fault> {
         let before = self.cases.get(&subject).and_then(Case::verdict);
-        // Do not confirm a new fault if its verdict would not be accepted.
+        // Stop testing a newly failing client if its verdict would be redundant or have no room.
         let is_unwanted = match outcome {
             Outcome::Failed(fault) if before.is_none() => !self.accepts_verdict(now, fault.step),
             _ => false,
@@ -376,6 +379,7 @@ impl ServiceCases {
         if self.verdicts().count() <= MAX_VERDICTS {
             return;
         }
+        // `false` sorts first, so the minimum is an idle client if there is one.
         let evicted = self
             .verdicts()
             .min_by_key(|verdict| (verdict.is_active, verdict.reached_at));
