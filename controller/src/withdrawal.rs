@@ -153,6 +153,7 @@ impl Cluster {
 
 fn start_watches(client: &Client, metrics: &WatchMetrics, sink: mpsc::Sender<Update>) -> JoinSet<()> {
     // These watches must not block readiness, because allocation does not need them.
+    // Each therefore gets its guard from a throwaway `Readiness`.
     let watch = |api| {
         Watch::new(
             api,

@@ -135,6 +135,8 @@ pub fn stall_threshold(profile: FailoverProfile) -> Duration {
 pub struct Speaker {
     membership: Membership,
     ownership: Ownership,
+    /// Has two parts: `grace` probes absent peers to tell a stall from a pause, and `route_metric` chooses the BGP
+    /// MED.
     peers: PeerMonitor,
     reachability: Reachability,
     /// `None` while the address check is turned off.
@@ -222,7 +224,7 @@ impl Speaker {
         self.membership.set_seeds(seeds, now);
     }
 
-    /// Applies a snapshot. Drivers should prefer it to the separate calls, whose order matters.
+    /// Applies all inputs from the cluster at once. Drivers should prefer it to the separate calls, whose order matters.
     pub fn handle_inputs(&mut self, now: Time, inputs: SpeakerInputs) {
         self.set_stances(now, inputs.stances);
         self.set_gateways(inputs.gateways);
@@ -239,6 +241,7 @@ impl Speaker {
     pub fn handle_cluster_state(&mut self, now: Time, cluster: Arc<ClusterState>) {
         self.ownership.handle_cluster_state(now, cluster);
         self.peers.handle_cluster_state(now, &self.ownership);
+        // The set of links to probe may have changed.
         self.reachability.note_cluster_change();
     }
 
@@ -271,7 +274,7 @@ impl Speaker {
             && let Some(check) = &self.check
             && check.resolving().any(|expected| expected == (vip, host.mac))
         {
-            // The address check has asked for this reply.
+            // The address check is resolving the VIP, and expects this very host to answer, so there is no conflict.
             return;
         }
         self.ownership.handle_conflicting_host(now, vip, link, host);
@@ -325,6 +328,7 @@ impl Speaker {
     /// Reports and defends a VIP that a peer could not resolve to this node. `is_node` says that the host that answered
     /// instead is a Node without a speaker, which only the driver can tell.
     pub fn handle_wrong_reply(&mut self, now: Time, reply: &WrongReply, is_node: bool) {
+        // `reply.mac` is the host that answered in this node's place, if any did.
         let other = reply.mac.map(|mac| (mac, is_node));
         self.ownership
             .handle_wrong_reply(now, reply.vip, &reply.prober, other);
@@ -370,21 +374,22 @@ impl Speaker {
         }
     }
 
-    /// The next check that needs the node's IP stack. The driver starts them all after each turn.
+    /// The next probe to send through the node's IP stack rather than as a raw frame. It tests a route for
+    /// `reachability`, or a pod for the address check. The driver starts them all after each turn.
     pub fn poll_route_check(&mut self) -> Option<RouteCheck> {
         let check = self.reachability.poll_check();
         check.or_else(|| self.check.as_mut()?.poll_pod_probe().map(RouteCheck::Pod))
     }
 
-    /// Records that a check has succeeded. A failure needs no call.
+    /// Records that a probe from `poll_route_check` has succeeded. A failure needs no call.
     pub fn pass_route_check(&mut self, check: RouteCheck) {
         match (check, &mut self.check) {
-            (RouteCheck::Pod(pod), Some(check)) => check.handle_pod_answer(pod),
+            (RouteCheck::Pod(pod), Some(address_check)) => address_check.handle_pod_answer(pod),
             _ => self.reachability.pass_check(check),
         }
     }
 
-    /// The links that have a carrier, but do not reach the hosts that answer a peer on the same network.
+    /// The links that have a carrier, but are cut off: the hosts on their network answer a peer, and not this node.
     pub fn cut_off_links(&self) -> impl Iterator<Item = IfIndex> {
         self.reachability.cut_off()
     }
@@ -474,6 +479,8 @@ impl Speaker {
         if let Err(Rejected::Version(_) | Rejected::UnknownKey(_) | Rejected::Unauthentic) = result
             && let Peer::Socket(address) = from
         {
+            // The sender may be a working owner with another key or version. A speaker that is still starting then
+            // waits longer before it takes VIPs.
             self.ownership.handle_unreadable_gossip(now, address.ip());
         }
         result
@@ -533,6 +540,8 @@ impl Speaker {
             }
             Step::MembershipTimers => {
                 if std::mem::take(&mut self.has_backlog) {
+                    // All datagrams from the stall have been read, so the election can ask the peers for their
+                    // current state.
                     self.ownership.handle_backlog_read(clock());
                 }
                 if self.membership.poll_timeout().is_some_and(|at| at <= clock()) {
@@ -551,6 +560,8 @@ impl Speaker {
             }
             Step::CheckPlan => {
                 let revision = Some(self.ownership.plan_revision());
+                // After a stall, the election is *resuming* until it knows which VIPs the peers have taken. No plan
+                // goes out meanwhile.
                 if self.ownership.is_resuming() || self.plan_revision == revision {
                     return Step::NextEffect;
                 }
@@ -564,6 +575,8 @@ impl Speaker {
                 Step::NextEffect
             }
             Step::NextEffect => {
+                // An effect is a message or an event from the election. The plan is checked again before each one, so
+                // that no message precedes the plan that it reports.
                 let Some(effect) = self.ownership.poll_effect() else {
                     return Step::Idle;
                 };
@@ -577,6 +590,7 @@ impl Speaker {
     /// Tells the election what is known of each peer's node, which decides how long the peer's VIPs wait for it.
     fn update_peer_states(&mut self, now: Time) {
         for (node, mut state) in self.peers.grace.states(now) {
+            // A node may be silent on the LAN while its pods still answer.
             state.has_reachable_pods = self
                 .check
                 .as_ref()
@@ -591,12 +605,14 @@ impl Speaker {
             .grace
             .advance(now, &mut self.membership, &self.ownership);
         self.update_peer_states(now);
+        // A peer that is down keeps its BGP routes preferred until its grace period ends.
         self.peers
             .route_metric
             .advance(now, |node| self.ownership.routes_until(node));
         self.peers.send_advisories(now, &mut self.membership);
     }
 
+    /// Probes this node's links and routes, and passes the results to the election and the peers.
     fn advance_reachability(&mut self, now: Time) {
         self.reachability.advance(now, &mut self.ownership);
         while let Some((peer, report)) = self.reachability.poll_report() {
@@ -605,6 +621,7 @@ impl Speaker {
         }
     }
 
+    /// Runs the address check, passes its failures to the election, and sends its messages.
     fn advance_check(&mut self, now: Time) {
         let Some(check) = &mut self.check else {
             return;
@@ -621,7 +638,8 @@ impl Speaker {
         while let Some((peer, message)) = check.poll_message() {
             _ = self.membership.send(&peer, &message.encode());
         }
-        // The check may ask a peer to answer for a VIP of this node. As in a handover, that reply is not a conflict.
+        // The check may ask a peer to answer for a VIP of this node. `resolving` lists each VIP under test with the MAC
+        // address that should answer. Tell the driver to expect that reply, as in a handover, or it would see a conflict.
         for (vip, mac) in check.resolving() {
             if self.plan.announcements.contains_key(&vip)
                 && let Some(peer) = self.ownership.node_with_mac(mac)
@@ -643,6 +661,7 @@ impl Speaker {
                 self.outputs.push_back(Output::Send { to, datagram });
             }
             membership::Output::Broadcast { datagram } => {
+                // Broadcast on the links that carry VIPs.
                 let links = self.ownership.segments().clone();
                 self.outputs.push_back(Output::Broadcast { links, datagram });
             }
@@ -673,11 +692,13 @@ impl Speaker {
             membership::Output::Message { from, boot, bytes } => {
                 self.receive_message(clock(), from, boot, &bytes);
             }
+            // The peers ignore this speaker, because they know a later boot of its node. The driver must replace it.
             membership::Output::Superseded { known } => self.outputs.push_back(Output::Superseded(known)),
         }
     }
 
     fn receive_message(&mut self, now: Time, from: NodeName, boot: Boot, bytes: &[u8]) {
+        // Any message is a sign of life, and its boot shows whether the peer has restarted.
         self.peers.note_contact(&from, boot);
         match Incoming::decode(bytes) {
             Some(Incoming::Election(message)) => {
@@ -708,6 +729,7 @@ impl Speaker {
             Some(Incoming::UnknownExtension(id)) => self.report(Event::UnknownExtension(from, id)),
             None => self.report(Event::UnreadableMessage(from)),
         }
+        // The message may have completed a copy of the peer's cluster state that then failed to decode.
         if let Some(peer) = self.ownership.poll_unreadable_snapshot() {
             self.report(Event::UnreadableSnapshot(peer));
         }
@@ -717,7 +739,8 @@ impl Speaker {
         match effect {
             Effect::Send { to, message } => {
                 self.report_handover(&to, &message);
-                // An offer asks the peer to take over VIPs, so the peer should reply promptly.
+                // An offer asks the peer to take over VIPs, so the peer should reply promptly. If it does not,
+                // membership suspects that UDP is blocked, and probes the peer over Ethernet.
                 if matches!(message, Message::Offers(_)) {
                     self.membership.expect_reply(&to, clock());
                 }
@@ -725,6 +748,7 @@ impl Speaker {
                     self.report(Event::MessageNotSent(to));
                 }
             }
+            // The peer `by` resolved a VIP of this node, and got no reply or another host's.
             Effect::Unconfirmed {
                 vip,
                 by,

@@ -140,6 +140,7 @@ impl<'a> Routing<'a> {
         } else {
             (!snapshot.is_reachable(name)).then_some(Reason::NodeUnreachable)
         };
+        // This stays `None` if the sessions are unknown.
         node.has_session = snapshot.connected_nodes(ip).map(|nodes| nodes.contains(&name));
         node.plan = if self.advertises(ip, name) {
             Plan::Sent

@@ -36,7 +36,8 @@ pub(crate) enum Event {
     Router(Change<Option<IpAddr>>),
     /// A BGPAdvertisement's aggregation lengths.
     Aggregation(Change<view::Aggregation>),
-    /// Whether the API server answered a request, also with a refusal, while the watches failed.
+    /// The result of a request that tests, while the watches fail, whether the API server is up. Any response counts
+    /// as `true`, even a refusal.
     Answered(bool),
 }
 
@@ -78,12 +79,12 @@ impl Member<'_> {
     /// Whether the node's proxy last reported that it steers: it has rules on an interface, and no blocked path has
     /// made all its Services fall back.
     pub(crate) fn reports_steering(&self) -> bool {
-        self.details
-            .is_some_and(|details| !details.interfaces.is_empty() && details.all.is_none())
+        self.details.is_some_and(|details| !details.interfaces.is_empty()) && !self.reports_isolation()
     }
 
     /// Whether the node's proxy last reported that a blocked path has made all its Services fall back.
     pub(crate) fn reports_isolation(&self) -> bool {
+        // `all` is a fallback that applies to the whole node rather than to one Service.
         self.details.is_some_and(|details| details.all.is_some())
     }
 
@@ -209,7 +210,7 @@ impl Cluster {
         self.holders(family).map(|holder| holder.vip)
     }
 
-    /// The VIPs whose pool has a gateway of this family; `None` until that is known.
+    /// One entry for each VIP and each gateway of its pool, in this family. `None` until the lists are complete.
     pub(crate) fn gateways(&self, family: Family) -> Option<Vec<Wanted<'_>>> {
         if !self.is_listed() || !self.pools.is_listed() {
             return None;
@@ -217,6 +218,7 @@ impl Cluster {
         let mut wanted = Vec::new();
         for (key, gateways) in self.pools.iter() {
             for &gateway in gateways.iter().filter(|gateway| Family::of(**gateway) == family) {
+                // A gateway that is a node's address or a VIP cannot be a router, so it is flagged.
                 let nodes = self
                     .members(family)
                     .into_iter()

@@ -59,8 +59,8 @@ use crate::steering::{Host, Protocol, ServicePort, Standing};
 /// The interval between rounds of path probes and trials, and of all other periodic work.
 pub(crate) const TICK: Duration = Duration::from_millis(250);
 
-/// The most Service ports that path probes try in turn. A firewall may admit only some ports, so there are fewer of
-/// them than the failed rounds that block a path.
+/// The most Service ports that path probes try, one per round. A firewall may admit only some ports, so all must get
+/// their turn before enough rounds have failed (`confirmations`) to declare the path blocked.
 const MAX_PROBED_PORTS: usize = Scope::Path.confirmations() as usize * 3 / 4;
 
 /// What is known about this node and its peers at one moment.
@@ -76,6 +76,7 @@ pub(crate) struct Environment<'a> {
 /// The detectors of one IP family.
 pub(crate) struct Health {
     standing: OwnStanding,
+    /// Decides whether silent peers are dead, or this node's own link has failed.
     link: Link,
     paths: Paths,
     clients: ClientMonitor,
@@ -114,6 +115,8 @@ impl Health {
 
     /// Why this node's kube-proxy fails the clients that have fallen back to it, if a peer's kube-proxy would serve
     /// them. The node then gives up its VIPs.
+    ///
+    /// `doubts_default_route` says that stalled handshakes suggest that replies by the default route get lost.
     pub(crate) fn fallback_fault(&self, doubts_default_route: bool) -> Option<&'static str> {
         if self.firewall.drops_clients() {
             return Some("the node's firewall does not forward the clients' packets");
@@ -151,6 +154,8 @@ impl Health {
     pub(crate) fn restore(&mut self, now: Duration, service: &str, finding: Finding) {
         self.clients.restore(now, service, finding);
         if self.clients.blocked_by(Cause::ForwardFilter).is_some() {
+            // A forward filter had blocked clients. Assume that it defeats kube-proxy too until a probe passes, so
+            // that a restart does not bring the VIPs back to this node.
             self.firewall.restore(now);
         }
     }
@@ -189,6 +194,8 @@ impl Health {
         backend: &mut impl Backend,
         takes_sample: bool,
     ) -> bool {
+        // Strays are segments of unknown connections that arrive while no peer answers. They show that this node's
+        // own link works.
         let mut has_changed = self.link.tick(now, || backend.has_strays());
         let Some(results) = self.read_results(backend) else {
             return has_changed;
@@ -197,7 +204,7 @@ impl Health {
         // Judge the previous round.
         let targets = environment.targets();
         has_changed |= self.paths.evaluate(now, &targets, &results);
-        let failing_before = self.clients.failing();
+        let exited_pods_before = self.clients.failing();
         self.clients.evaluate(now, &results, backend);
         self.firewall.evaluate(now, &results);
 
@@ -217,13 +224,14 @@ impl Health {
             }
         }
         self.send_trials(now, environment, backend, route);
-        has_changed || self.clients.failing() != failing_before
+        has_changed || self.clients.failing() != exited_pods_before
     }
 
     /// Whether every path to a live peer has been probed.
     pub(crate) fn has_probed(&self, environment: Environment<'_>) -> bool {
         let mut targets = environment.targets().into_iter();
-        targets.all(|(via, target)| !(target.is_alive && self.paths.is_untested(via)))
+        let has_untested_path = targets.any(|(via, target)| target.is_alive && self.paths.is_untested(via));
+        !has_untested_path
     }
 
     /// The peers' states to steer by: their liveness, corrected for untested paths and for this node's own link.
@@ -235,6 +243,7 @@ impl Health {
             if !self.paths.is_untested(member.address) {
                 continue;
             }
+            // The path is untested, but probably works if both of its ends already have working paths.
             let is_likely_open = has_open_path && member.reports_steering();
             if let Some(state) = peers.get_mut(&member.address) {
                 *state = state_on_untested_path(*state, is_likely_open);
@@ -259,6 +268,7 @@ impl Health {
         }
     }
 
+    /// Sends the probes of the client monitor and of the firewall detector.
     fn send_trials(
         &mut self,
         now: Duration,
@@ -267,6 +277,8 @@ impl Health {
         route: Route,
     ) {
         let mut probes = self.clients.probe(now, route, &mut self.ids, backend);
+        // If a forward filter has made a client fall back, test whether it also drops that client's packets with
+        // kube-proxy.
         let filtered_client = self.clients.blocked_by(Cause::ForwardFilter);
         let peers = environment.returning_peers(&self.paths);
         probes.extend(
@@ -289,7 +301,7 @@ impl Health {
     ) -> bool {
         let mut traffic = backend.traffic();
         if is_changing(environment.peers) {
-            // Handshakes also stall while a node is silent.
+            // A peer has just gone silent or come back. That stalls handshakes too, so retries prove no obstacle.
             traffic.retried.clear();
         }
         let peers = Vec::from_iter(environment.others().filter_map(|member| member.details));
@@ -328,13 +340,15 @@ impl Environment<'_> {
             let Some(state) = self.peers.get(&member.address) else {
                 continue;
             };
-            // An absent peer seems to have no rules. If it has no Lease either, it has never had a proxy.
+            // `Absent` means that the peer runs without FerroLB's rules, or has never replied. If it has no Lease
+            // (`details`) either, it has never had a proxy.
             let is_absent = *state == PeerState::Absent;
             if is_absent && member.details.is_none() {
                 continue;
             }
             let target = Target {
                 is_alive: *state == PeerState::Answering || state.steers_new_flows(),
+                // A peer without rules answers probes with resets, so its probes carry this node's real address.
                 own_source: is_absent.then_some(self.host.address),
                 is_dead: matches!(state, PeerState::Down | PeerState::Unreachable),
             };

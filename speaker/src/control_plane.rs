@@ -175,6 +175,8 @@ impl Driver {
 
     /// Handles the result of a poll of `/readyz`.
     fn on_outcome(&mut self, outcome: Outcome) {
+        // A poll that opened a new connection has also learned which VIPs the API server's certificate lacks, and on
+        // which node addresses it refuses connections.
         if let Some(server) = outcome.server {
             self.vips.values_mut().for_each(|vip| vip.set_server(&server));
         }
@@ -222,6 +224,7 @@ impl Driver {
         }
         // The policy turns what this node observes about each VIP into how its packets are treated.
         let handlings = self.policy.update(now, &members, observed);
+        // Write each VIP's nftables rules. Both maps are keyed by VIP, so their values line up.
         for (vip, handling) in self.vips.values_mut().zip(handlings.values()) {
             faults.extend(vip.deliver(self.args.ports(), handling));
         }
@@ -269,7 +272,8 @@ impl Driver {
         } else if self.vips.values().all(|vip| vip.node_address().is_none()) {
             self.delivery.missing(Fault::NoInterface.message());
         } else if has(Fault::AddressOffLink) && self.args.interfaces.is_empty() {
-            // Probably a typing error, which a rolling update must not take to every node.
+            // The VIP is outside the node's subnets, and no interface was named for it, so it is probably mistyped.
+            // Staying unready stops a rolling update before it reaches every node.
             self.delivery.missing(Fault::AddressOffLink.message());
         } else {
             self.delivery.ready();

@@ -76,7 +76,8 @@ impl Role {
     pub(crate) fn timing(self) -> Timing {
         match self {
             Self::Services => Timing::default(),
-            // A conflict ends after 30 quiet rounds of checks. With at most two VIPs, frequent rounds cost little.
+            // A host that also used the VIP is forgotten after 30 `check` intervals of silence. This shortens that wait
+            // from 30 minutes to one, and costs little with at most two VIPs.
             Self::ControlPlane => Timing {
                 check: Duration::from_secs(2),
                 ..Timing::default()
@@ -123,11 +124,12 @@ pub(crate) struct SourcePorts {
     pub(crate) steered_services: watch::Sender<Arc<Protection>>,
     /// The state of the BGP sessions, if there are any.
     pub(crate) routing: watch::Sender<Option<Routing>>,
-    /// When this node last paused, as a frozen VM does. The protocol thread sets it when peers report a pause, and
-    /// the source when it finds a later one stored.
+    /// When this node last paused, as a frozen VM does. The protocol thread sets it when peers report a pause. The
+    /// source stores it, and restores it after a restart.
     pub(crate) last_pause: watch::Sender<Option<Timestamp>>,
-    /// This node's BGP MED, once a failure has lowered it. The protocol thread sets it then, and the source when it
-    /// finds a stored one.
+    /// The MED (multi-exit discriminator) of this node's BGP routes; `None` until it is first lowered. The protocol
+    /// thread lowers it when a peer fails, so that routers prefer this node. The source stores it, and restores it
+    /// after a restart.
     pub(crate) route_metric: watch::Sender<Option<u32>>,
     /// Requested when a signal tells the process to stop.
     pub(crate) stopping: Shutdown,
@@ -180,12 +182,16 @@ impl Members {
         let ownership = speaker.ownership();
         let is_known = |(node, is_healthy): (&NodeName, bool)| self.speakers.get(node) == Some(&is_healthy);
         let interfaces = self.interfaces.iter().map(|(node, own)| (node, own.as_slice()));
-        let if_control_plane = (role == Role::ControlPlane).then_some(ownership);
-        let owners = || if_control_plane.into_iter().flat_map(Ownership::peer_vips);
+        // Only the control plane VIP needs `owners` and `unresponsive`. For Services, both iterators are empty.
+        let control_plane_election = match role {
+            Role::ControlPlane => Some(ownership),
+            Role::Services => None,
+        };
+        let owners = || control_plane_election.into_iter().flat_map(Ownership::peer_vips);
         let unresponsive = || {
-            if_control_plane
+            control_plane_election
                 .into_iter()
-                .flat_map(|ownership| ownership.unresponsive_peers(now))
+                .flat_map(|election| election.unresponsive_peers(now))
         };
         let is_current = self.is_reporter == ownership.is_reporter()
             && self.substitutes == *ownership.substitutes()

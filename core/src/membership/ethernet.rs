@@ -257,6 +257,7 @@ impl EthernetFallback {
         let group_size = u32::try_from(up + 1).unwrap_or(u32::MAX);
         self.search_at = now + DISCOVERY_INTERVAL.saturating_mul(group_size);
         if let Some(isolated_at) = self.isolated_at {
+            // An isolated member searches more often: fastest at first, and more slowly the longer it stays alone.
             let steps = u32::try_from(down.count() / LOST_PEERS_PER_STEP + 1).unwrap_or(u32::MAX);
             let shortest = MIN_REJOIN_INTERVAL.saturating_mul(steps);
             let interval = ((now - isolated_at) / REJOIN_BACKOFF_DIVISOR).max(shortest);

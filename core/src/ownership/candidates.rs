@@ -45,7 +45,7 @@ pub(crate) struct Candidates<'a> {
     view: &'a ClusterView,
     peers: &'a Peers,
     lifecycle: &'a Lifecycle,
-    /// See [`Self::for_owner`].
+    /// The queries concern VIPs that this node owns, for which it stays a candidate longer. See [`Self::for_owner`].
     is_owner: bool,
 }
 
@@ -59,7 +59,7 @@ struct Fitness {
     /// The address check, in which a peer resolves the VIP and connects to it, has not failed through the node.
     passes_check: bool,
     is_proxy_healthy: bool,
-    /// The node does not lack a default route that its peers have. Without one, it still serves the LAN.
+    /// False if the node lacks a default route that its peers have. It then still serves the LAN.
     is_routed: bool,
 }
 
@@ -126,8 +126,8 @@ impl<'a> Candidates<'a> {
         self.lifecycle.is_exiting()
     }
 
-    /// The rules for whether one node is eligible. An excluded or drained node is eligible only if none of the
-    /// *substitutes*, the speakers that are or just were ready, can own the VIP.
+    /// The rules for whether one node is eligible. An excluded or drained node is a last resort: it is eligible only if
+    /// no *substitute* can own the VIP. The substitutes are the speakers that are ready, or were a moment ago.
     pub(crate) fn rules(self) -> EligibilityRules<'a, impl Fn(&NodeName) -> bool> {
         EligibilityRules::new(self.cluster_state(), move |node| self.peers.is_live(node))
             .with_substitutes(self.view.substitutes.speakers())
@@ -168,17 +168,21 @@ impl<'a> Candidates<'a> {
         self.lifecycle.is_current()
     }
 
-    /// Whether a VIP belongs on a node, even while that node's speaker is down: the node has a pod and no pod elsewhere
-    /// serves, the configuration allows the node, and the user prefers no candidate to it.
+    /// Whether a VIP belongs on a node, even while that node's speaker is down.
     pub(crate) fn belongs_on(self, vip: IpAddr, node: &NodeName) -> bool {
-        let is_no_better = |other| self.preference(vip, other) <= self.preference(vip, node);
-        self.pods().depends_on(vip, node)
-            && self.rules().is_allowed(vip, node)
-            && self.fittest(vip, &[Stage::Ready]).into_iter().all(is_no_better)
+        let has_all_serving_pods = self.pods().depends_on(vip, node);
+        if !has_all_serving_pods || !self.rules().is_allowed(vip, node) {
+            return false;
+        }
+        let user_prefers_another = self
+            .fittest(vip, &[Stage::Ready])
+            .into_iter()
+            .any(|other| self.preference(vip, other) > self.preference(vip, node));
+        !user_prefers_another
     }
 
-    /// Whether a peer's speaker is ready, but its node is not eligible, so the VIP should not wait for it. A node that
-    /// is only NotReady or less fit is not ruled out, because it may be about to recover.
+    /// Whether a ready peer is ineligible for a VIP, so that waiting for it is pointless. Fitness and Node readiness are
+    /// ignored here, because they may be about to recover.
     pub(crate) fn is_ruled_out(self, vip: IpAddr, node: &NodeName) -> bool {
         let profile = self
             .peers
@@ -209,6 +213,7 @@ impl<'a> Candidates<'a> {
     fn local_shortfall(self, vip: IpAddr) -> Option<Shortfall> {
         let own = self.local_fitness(vip);
         let Some(best) = self.best_fitness_above(vip, own) else {
+            // No peer is fitter, so only Node readiness can still count against this node.
             return self.defers_to_ready_peer(vip).then_some(Shortfall::NotReady);
         };
         // The peer is better in the first field that differs.
@@ -218,8 +223,8 @@ impl<'a> Candidates<'a> {
         if best.passes_check != own.passes_check {
             return Some(Shortfall::Check);
         }
-        // Only proxy health and the default route remain, and neither displaces an owner that keeps its control plane
-        // VIP.
+        // The peer is better only in proxy health or its default route. The owner of a control plane VIP ignores that
+        // while its policy is to keep the VIP.
         if self.is_owner && self.stance(vip) == Some(Stance::Keep) {
             return None;
         }
@@ -261,7 +266,7 @@ impl<'a> Candidates<'a> {
         nodes
     }
 
-    /// A cheap test that rules out [`Self::preferred`] for most VIPs.
+    /// A cheap test: if it is false, as for most VIPs, [`Self::preferred`] is empty.
     pub(crate) fn may_prefer_peer(self, vip: IpAddr) -> bool {
         self.rules().has_preferences(vip) || self.pods().is_better_elsewhere(vip, self.local())
     }
@@ -317,7 +322,7 @@ impl<'a> Candidates<'a> {
             .is_none_or(|nodes| !nodes.contains(node))
     }
 
-    /// See [`Fitness::is_routed`].
+    /// False if the node lacks a default route of the VIP's family that its peers have.
     fn is_routed(self, vip: IpAddr, node: &NodeName) -> bool {
         let lacks_route = self
             .view
@@ -325,9 +330,14 @@ impl<'a> Candidates<'a> {
             .iter()
             .any(|(name, family)| name == node && *family == Family::of(vip));
         // The control plane VIP needs no default route, because its main clients are the nodes.
-        !lacks_route || self.stance(vip).is_some()
+        !lacks_route || self.is_control_plane_vip(vip)
     }
 
+    fn is_control_plane_vip(self, vip: IpAddr) -> bool {
+        self.stance(vip).is_some()
+    }
+
+    /// False if the node's link to the VIP's network is known to be cut off.
     fn is_connected(self, vip: IpAddr, node: &NodeName, links: Links<'_>) -> bool {
         let is_vip_link =
             |index| network_link(self.cluster_state(), vip, links).is_some_and(|link| link.index == index);
@@ -365,6 +375,7 @@ impl<'a> Candidates<'a> {
     ///
     /// The peer must have working API watches: two nodes with stale views could otherwise defer to each other.
     fn defers_to_ready_peer(self, vip: IpAddr) -> bool {
+        // An owner acts on a Node's readiness only once that has lasted a while, to avoid needless moves.
         let is_stable = |node| !self.is_owner || self.view.is_readiness_stable(node);
         if self.cluster_state().is_ready(self.local()) || !is_stable(self.local()) {
             return false;
@@ -388,6 +399,7 @@ impl<'a> Candidates<'a> {
         fitter_than: Option<Fitness>,
     ) -> impl Iterator<Item = (&'a NodeName, Fitness)> {
         let rules = self.rules();
+        // A VIP may be a Node's own address. Finding that Node scans them all, so do it once for all peers.
         let node_with_vip = self.cluster_state().node_with_address(vip);
         let profiles = self
             .peers
@@ -403,8 +415,9 @@ impl<'a> Candidates<'a> {
                 is_routed: self.is_routed(vip, node),
             };
             let is_eligible = || match rules.interfaces_given(node_with_vip, vip, node, links) {
-                // Each node has its own interface patterns for the control plane VIP, so assume the default ones.
-                Err(Withheld::NoInterface) if self.stance(vip).is_some() => {
+                // For the control plane VIP, the rules have only this node's interface patterns, and the peer's may
+                // differ. Try again with no patterns, which selects the default interfaces.
+                Err(Withheld::NoInterface) if self.is_control_plane_vip(vip) => {
                     !allowed_on_node(&[], vip, links, None).is_empty()
                 }
                 result => result.is_ok(),

@@ -77,7 +77,8 @@ impl Planner {
     ) {
         let silenced = self.plan.silenced.get(&vip);
         let was_announced = silenced.is_some() || self.plan.announcements.contains_key(&vip);
-        // A VIP that a peer took during a stall stays out of the plan afterwards, but needs a new reason.
+        // After this process stalls, its VIPs are silenced as `NotSynced` while it relearns the owners (`is_resuming`).
+        // A VIP that a peer has taken stays silenced after that, and needs a new reason.
         let is_reason_stale = silenced == Some(&Withheld::NotSynced) && !candidates.is_resuming();
         // After this process has stalled or this node was cut off, a peer may be the real owner.
         let must_be_silent = candidates.is_resuming() || isolation.is_withheld(vip);
@@ -104,10 +105,12 @@ impl Planner {
         if !candidates.knows_owners() || isolation.is_withheld(vip) {
             return Some(Withheld::NotSynced);
         }
+        // Check that this node is a candidate. `for_owner_if` applies the more lenient rules for a current owner.
         if let Err(withheld) = candidates.for_owner_if(vips.is_owned(vip)).local_interfaces(vip) {
             return Some(withheld);
         }
         if let Some(owned) = vips.owned(vip) {
+            // Before a VIP's first announcement, its owner probes for another host that uses the address.
             if owned.conflicts.is_probing() {
                 return match owned.conflicts.host() {
                     Some(_) => Some(Withheld::InUse),
@@ -195,6 +198,7 @@ impl Planner {
             .retain(|vip, at| now < *at + DEMAND_LIFETIME && vips.contains(*vip));
         let in_demand = self.demand_seen_at.keys().copied();
         let mut owned: Vec<_> = in_demand.filter(|vip| vips.is_owned(*vip)).collect();
+        // Start after the VIP that was sent last, and wrap around, so that all get their turn.
         let first = owned.partition_point(|vip| Some(*vip) <= self.demand_cursor);
         owned.rotate_left(first);
         let mut remaining = owned.into_iter().peekable();

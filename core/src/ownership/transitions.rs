@@ -62,10 +62,13 @@ enum Direction {
 impl Transitions<'_> {
     /// Becomes the owner of a VIP. `term` has the new epoch, the former owner and the reason for the move.
     pub(crate) fn take(&mut self, now: Time, vip: IpAddr, term: Term) -> Result<(), NotCandidate> {
+        // A node that already owns the VIP is judged more leniently, for example if it has only just become NotReady.
         let candidates = self.candidates.for_owner_if(self.vips.is_owned(vip));
         let cluster = candidates.cluster_state();
         let claim = cluster.claims.get(&vip).ok_or(NotCandidate)?;
         let eligible = candidates.local_interfaces(vip).map_err(|_| NotCandidate)?;
+        // Answer on one interface per LAN, so that each request gets one reply. The empty set says that none answers
+        // yet.
         let interfaces = one_per_lan(vip, eligible, &SmallSet::default(), cluster.links());
 
         // A VIP that has been announced before needs no probe for conflicting hosts.
@@ -93,6 +96,7 @@ impl Transitions<'_> {
             && let Some(winner) = self.vips.winner(vip, peers, self.isolation.demoted(vip))
             && winner.node != *peers.local()
         {
+            // If this node offered the VIP to the winner, this is a handover. Otherwise there were two owners.
             let accepted = owned.offer_to(&winner.node, winner.epoch);
             let reason = accepted.map_or(MoveReason::Healed, |offer| offer.reason);
             self.vips.set_role(vip, Role::Standby);
@@ -181,13 +185,14 @@ impl Transitions<'_> {
             return;
         };
         let records = history.peer_records(vip, self.candidates.peers());
-        let Some(nodes) = owned.note_losing_records(records) else {
+        let Some(new_losers) = owned.note_losing_records(records) else {
+            // No losing record has appeared or disappeared.
             return;
         };
-        if let Some(change) = self.replicator.table().change_of(vip) {
+        if let Some(own_record) = self.replicator.table().change_of(vip) {
             self.planner.request_burst(vip, owned);
-            for node in nodes {
-                self.outbox.send(&node, Message::Changes(change.clone()));
+            for node in new_losers {
+                self.outbox.send(&node, Message::Changes(own_record.clone()));
             }
         }
     }
@@ -199,6 +204,7 @@ impl Transitions<'_> {
         };
         let epoch = owned.term.epoch;
         match reaction {
+            // A digest has the version of a peer's records, and so reveals any that this node has missed.
             Reaction::RequestDigests => self.replicator.request_digests(now),
             Reaction::Announce => self.planner.request_burst(vip, owned),
             // The responder sends one gratuitous ARP or unsolicited NA when this counter changes.
@@ -240,6 +246,7 @@ impl Transitions<'_> {
     }
 
     fn publish(&mut self, vip: IpAddr, epoch: Epoch, state: RecordState) {
+        // The history tracks the VIP's highest epoch, its tombstone, and whether it was ever announced.
         self.vips.edit_history(vip).note_entry(epoch, state);
         // A node that was isolated publishes a demoted record in place of the real one.
         let (epoch, state) = self.isolation.entry_to_publish(vip, epoch, state);

@@ -71,7 +71,11 @@ impl NodeStates {
             .fault(node, FaultReason::ForwardingDisabled)
             .into_iter()
             .flatten();
-        sysctls.all(|name| name.starts_with("net.ipv6.") != (family == Family::V6))
+        let is_disabled = sysctls.any(|name| match family {
+            Family::V4 => !name.starts_with("net.ipv6."),
+            Family::V6 => name.starts_with("net.ipv6."),
+        });
+        !is_disabled
     }
 }
 
@@ -82,6 +86,7 @@ fn is_current(snapshot: &Snapshot, node: &str, report: &NodeReport) -> bool {
         return false;
     };
     match &report.speaker.pod {
+        // The report names its pod, and the plugin was able to list the pods.
         Some(name) if installation.skipped.is_none() => {
             let mut pods = installation.speakers();
             pods.any(|pod| pod.name == *name && pod.is_ready) || awaits_session(snapshot, node, report)

@@ -100,6 +100,7 @@ fn describe(decisions: &Decisions) -> (BTreeMap<String, Fallback>, FamilyDetails
                 Some(node) => Some(Fallback::ProxyUnreachable(node.clone())),
                 None => Some(Fallback::Disabled),
             },
+            // A steered Service may still have a port whose protocol is left to kube-proxy.
             _ => decision.other_protocol.clone().map(Fallback::UnsupportedProtocol),
         };
         if let Some(fallback) = fallback {

@@ -34,9 +34,11 @@ pub(super) struct Target {
     /// Whether the peer has been silent for the whole grace period. It then gets no traffic, so its path does not
     /// matter.
     pub(super) is_dead: bool,
-    /// This node's address, set only if the peer seems to have no FerroLB rules. An output filter on this node would
-    /// give the same impression, so probes are still sent, to see whether sending fails. Such a peer answers them with
-    /// resets, so they use this source instead of the dummy address.
+    /// The source address for probes to a peer that seems to have no FerroLB rules. Such a peer answers with resets, so
+    /// this is the node's real address. `None` for all other peers, whose probes come from an address that no host has.
+    ///
+    /// A peer without rules cannot return probes. It is probed anyway, because the real fault may be an output filter
+    /// on this node, which shows as an error in sending.
     pub(super) own_source: Option<IpAddr>,
 }
 
@@ -315,9 +317,9 @@ impl Path {
         if let Some(cause) = self.evidence.verdict()
             && (target.has_rules() || is_on_this_node(cause))
         {
-            // One end of a settled path must stop steering (see `partition`). When the firewall is removed, the peer
-            // may resume before this node's verdict ends. A passed round therefore unsettles the path, or this node
-            // would stop steering in the peer's place.
+            // Once a blocked path is settled, one of its ends must stop steering (see `partition`). Suppose that the
+            // peer has stopped, and the firewall is then removed. The peer may resume while this node still has its
+            // verdict, and this node would then stop instead. To prevent that, one passed round clears `is_settled`.
             let is_settled = now >= self.last_unblocked + REPORTED_WITHIN && outcome != Outcome::Passed;
             return State::Blocked(Blocked { cause, is_settled });
         }

@@ -98,6 +98,7 @@ impl ConflictReporter {
         if action != Action::Ignore {
             self.observed_hosts.merge(|observed_hosts| {
                 let seen = observed_hosts.entry((vip, interface.index)).or_default();
+                // Each host's value says whether it has replied to a probe.
                 *seen.hosts.entry(mac).or_default() |= is_answer;
             });
         }

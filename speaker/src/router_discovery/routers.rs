@@ -78,6 +78,7 @@ impl Routers {
     /// Records an advertisement, and marks the prefixes that it may have replaced as unconfirmed.
     pub(super) fn receive(&mut self, now: Time, advertisement: &Advertisement) {
         let sender = self.find_or_add_sender(now, advertisement);
+        // A default router is missing from the table only if the table is full.
         let is_full = sender.is_none();
         let has_new_prefix = match sender {
             Some(router) => router.update(now, advertisement),
@@ -97,9 +98,11 @@ impl Routers {
                 {
                     continue;
                 }
-                // A router that found no room in the table may be the replacement of any other.
+                // The advertisement has not renewed this prefix. That matters if the prefix is the sender's own. It also
+                // matters if the sender found no room in the table, because it may have replaced this prefix's router.
                 let is_overdue = (is_sender || is_full) && entry.heard_at + SPLIT_WINDOW <= now;
                 if let Some(unconfirmed) = &mut entry.unconfirmed {
+                    // The prefix's router was solicited, and has answered without the prefix.
                     if is_sender && unconfirmed.solicitations > 0 {
                         unconfirmed.is_omitted = true;
                     }

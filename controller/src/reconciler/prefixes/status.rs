@@ -46,6 +46,7 @@ pub(super) fn next(
         return (status, hold);
     };
 
+    // `best` is a fallback if it was already advertised beside the pool's prefix, like F in the example above.
     let is_fallback = status.others.contains(&best);
     if is_fallback {
         status.problem = Some(format!(

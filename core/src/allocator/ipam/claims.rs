@@ -31,8 +31,11 @@ impl Ipam {
 
     /// Stores or removes a claim. Requeues and returns the affected Services.
     pub(crate) fn set_claim(&mut self, address: IpAddr, claim: Option<&Arc<Claim>>) -> SmallSet<ServiceKey> {
+        // If the address had a restored claim, forget it once it is deleted or replaced.
         self.restored.observe(address, claim.map(|claim| &claim.uid));
         let before = self.table.get(address);
+        // Collect the Services related to the address, both before and after the change: its users, its last holder,
+        // and those that it is reserved for. `unaffected` are the holders for which the new version changes nothing.
         let mut affected = before.map(AddressState::related).unwrap_or_default();
         let unaffected = before.zip(claim).map(|(state, claim)| state.unaffected_by(claim));
         let is_new_claim = before.is_none_or(|state| state.claim.is_none());
@@ -44,6 +47,8 @@ impl Ipam {
             for key in &displaced {
                 state.drop_holder(key);
             }
+            // Remember which holders a claim has ever listed, so that `displaced` can recognize another client's
+            // edit.
             state.note_listed_holders();
             affected.extend(state.related());
         });
@@ -117,13 +122,14 @@ impl Ipam {
                     terms.may_share(other_terms).is_err() || !namespaces_fit
                 })
                 .peekable();
-            // The claim excludes the Service if it is reserved for others, if it is being released or quarantined
-            // after another Service's use, or if it lists an incompatible holder.
             let belongs_to_others = if claim.spec.is_reserved_from(key) {
+                // The address is reserved for other Services.
                 true
             } else if claim.is_idle_reservation() {
+                // The address is unused, and its reservation admits this Service.
                 false
             } else if claim.is_vacant() {
+                // The claim has no holder. While it is being released or quarantined, it belongs to the last one.
                 claim.spec.last_holder.as_ref().is_some_and(|last| last != key)
             } else {
                 incompatible.peek().is_some()

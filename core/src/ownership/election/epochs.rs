@@ -219,9 +219,11 @@ pub(crate) fn poll_raise(
     if owned.term.epoch < history.highest_epoch() {
         to_exceed = Some(history.highest_epoch());
     }
-    // A node that has left all its links to a second owner ignores the status, which that owner writes.
+    // In a split brain, this node may have stopped answering on all links in favor of a second owner. That owner then
+    // writes the claim's status, and this node must not compete with it.
     let is_outbid = !owned.has_yielded_all_links() && owned.is_outbid(claim, candidates.peers());
     owned.raise_backoff.update(|backoff| {
+        // The status counts only after it has outbid this node for the whole of `status_delay`.
         if let Some(since) = backoff.track_outbid(now, is_outbid) {
             let counts_at = since + status_delay(claim, candidates, timers.timing());
             if timers.has_passed_else_requeue(now, counts_at, vip) {
@@ -229,6 +231,7 @@ pub(crate) fn poll_raise(
             }
         }
         let highest = to_exceed?;
+        // Raises are rate limited.
         let is_allowed = backoff.try_raise(now, vip, timers);
         is_allowed.then_some(highest.next())
     })

@@ -37,6 +37,7 @@ impl Ownership {
             self.epoch_sync.reset(self.peers.live_names());
         }
         let used_snapshot = self.transfer.uses_snapshot();
+        // Choose between the local state and a peer's snapshot. The result is `None` while neither is complete.
         if let Some(cluster) = self.transfer.select_state(now, &self.cluster, &mut self.timers) {
             self.requeue_if_snapshot_dropped(used_snapshot);
             self.adopt(now, cluster);
@@ -49,6 +50,7 @@ impl Ownership {
         self.cluster.pods.advance(now);
         // Just after a stall or a failure of the watch, any listed pod may have accepted connections unnoticed.
         let may_have_missed_changes = self.cluster.pods.is_catching_up(now);
+        // For each VIP whose pods have changed, update `usage`: the pods that may have connections through this node.
         for vip in self.cluster.pods.replace(now, pods) {
             if let Some(owned) = self.vips.owned_mut(vip) {
                 owned
@@ -64,6 +66,7 @@ impl Ownership {
     pub(crate) fn set_protection(&mut self, steering: Arc<Protection>) {
         let previous = std::mem::replace(&mut self.cluster.steering, steering);
         if previous != self.cluster.steering {
+            // A steered VIP can move without breaking connections, so reconsider the moves that are being delayed.
             self.requeue_waiting();
         }
     }
@@ -72,6 +75,7 @@ impl Ownership {
     pub(super) fn request_cluster_state(&mut self, now: Time) {
         let used_snapshot = self.transfer.uses_snapshot();
         let timers = &mut self.timers;
+        // Pick the peer to ask. `select_server` returns the local state if this node should use that instead.
         let local = self
             .transfer
             .select_server(now, &self.cluster, &self.peers, timers);
@@ -110,8 +114,10 @@ impl Ownership {
         self.vips
             .requeue(changed.map(|(vip, _)| vip).chain(deleted).copied());
         if old.rebalanced != new.rebalanced {
+            // The set of pools with the rebalance annotation has changed.
             rebalance::schedule(now, new, &self.peers, &mut self.timers);
         }
+        // The snapshot that this node serves to its peers is now outdated.
         self.transfer.invalidate_cache();
         self.update_substitutes(now);
         self.update_profile();
@@ -136,6 +142,7 @@ impl Ownership {
             .collect();
         let has_changed = self.cluster.substitutes.update(now, ready, &mut self.timers);
         let cluster = self.cluster.state();
+        // Substitutes matter only if some node is excluded or drained.
         if has_changed && cluster.nodes.values().any(|node| out_of_service(node).is_some()) {
             self.takeovers.invalidate_ranking();
             self.vips.requeue(cluster.claims.keys().copied());
@@ -154,8 +161,9 @@ impl Ownership {
             is_proxy_unhealthy: cluster.is_proxy_unhealthy,
         };
         if profile.follows_api && !old.follows_api {
-            // An owner saw these claims deleted, but this node still lists them. If working watches keep listing one
-            // for minutes, it is valid after all. The watches have just recovered, so that timeout starts now.
+            // This node's watches have just recovered. They may still list claims that an owner has reported as deleted.
+            // Such a claim counts as valid again once working watches have listed it for minutes. Requeue these VIPs to
+            // start that timeout.
             let deleted = cluster
                 .claims
                 .iter()

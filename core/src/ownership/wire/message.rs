@@ -189,7 +189,8 @@ pub struct Refusal {
 pub struct StateRequest {
     /// The revision that the sender has or is downloading.
     pub revision: Option<u64>,
-    /// The first of 16 parts. Part 0 always comes from the latest revision.
+    /// The index of the first part wanted. One request gets up to 16 parts.
+    /// Part 0 always comes from the latest revision.
     pub part: u32,
 }
 
@@ -232,6 +233,7 @@ impl Profile {
         published.sort_by_key(|interface| interface.index);
         if published.iter().map(wire_size).sum::<usize>() > BUDGET {
             let announcing = announcing();
+            // Move the announcing interfaces to the front (`false` sorts first), where they are kept.
             published.sort_by_key(|interface| !announcing.contains(&interface.index));
             keep_within_budget(&mut published);
         }

@@ -138,7 +138,8 @@ impl Default for State {
 impl State {
     const fn in_next_round(self, is_miss: bool) -> Self {
         let Self::Testing { misses } = self else {
-            // The verdict outlasts a router's restart, during which no peer's link is known to work.
+            // Stay misplaced even without a miss. While a router restarts, no peer's link is known to work, so no peer
+            // is probed.
             return Self::Misplaced;
         };
         let misses = if is_miss {

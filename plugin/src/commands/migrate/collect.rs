@@ -24,6 +24,8 @@ pub(super) async fn of_cluster(
 ) -> Result<Source> {
     let (snapshot, mut controllers) =
         tokio::try_join!(Snapshot::read(client), Workload::list(client, Selector::ALL))?;
+    // Keep the product's controllers. If the user gave a namespace, keep only those that read their configuration
+    // there.
     controllers.retain(|workload| {
         (product.controlled_namespace)(workload).is_some_and(|own| namespace.is_none_or(|asked| asked == own))
     });
@@ -105,7 +107,8 @@ fn snapshot_of(objects: &[Manifest]) -> Result<Snapshot> {
         .iter()
         .filter(|object| object.group().is_empty())
         .collect();
-    // A Service can occur twice. The copy from the cluster has the address, so it is added last.
+    // A Service can occur twice: as its manifest, and as exported from the cluster with its address. Sort the objects
+    // with an address last, so that they replace the other copies.
     objects.sort_by_cached_key(|object| !items(&object.value, "/status/loadBalancer/ingress").is_empty());
     for object in objects {
         match object.kind() {

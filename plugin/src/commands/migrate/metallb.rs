@@ -92,6 +92,7 @@ struct Reader<'a> {
     config: Config,
     /// How each pool of `config` is announced, in the same order.
     announced: Vec<Announced>,
+    /// The names of the pools so far, for rejecting duplicates.
     names: Definitions,
     advertisements: Advertisements,
     bgp: bgp::Entries<'a>,
@@ -110,31 +111,20 @@ fn read(source: &Source) -> Result<Config> {
         reader.read_resource(object)?;
     }
     let has_ip_address_pools = !reader.config.pools.is_empty();
+    // Only MetalLB 0.13 reads legacy AddressPools beside IPAddressPools. With any other version, they may be
+    // leftovers.
     let may_be_stale = has_ip_address_pools && !legacy.is_empty() && !settings::reads_both_kinds(source);
     for object in legacy {
         reader.read_address_pool(object, may_be_stale)?;
     }
 
-    // The oldest format is a configuration file: in a ConfigMap, by itself, or in Helm values.
-    let objects = source.objects.iter().filter_map(|object| match object.kind() {
-        "ConfigMap" => Some((object, "config", object.value.pointer("/data/config")?)),
-        "" => Some((object, "the file", &object.value)),
-        _ => None,
-    });
-    let values = source.values.iter();
-    let values =
-        values.filter_map(|values| Some((&values.origin, "configInline", values.tree.get("configInline")?)));
-    let configured_name = settings::config_map_name(source);
-    let names = source
-        .objects
-        .iter()
-        .filter(|object| is_config_map(object))
-        .map(Manifest::name);
-    // MetalLB reads one ConfigMap. Take the one with the configured name, or else the first.
-    let config_map_in_use = names
-        .min_by_key(|name| *name != configured_name)
-        .unwrap_or_default();
-    for (object, field, content) in objects.chain(values) {
+    let config_map_in_use = config_map_in_use(source);
+    for PossibleFile {
+        object,
+        field,
+        content,
+    } in possible_files(source)
+    {
         match config_file(object, field, content)? {
             Some(_) if has_ip_address_pools => reader.config.findings.push(superseded(
                 object,
@@ -156,18 +146,72 @@ fn read(source: &Source) -> Result<Config> {
     // All pools are known now, so the advertisements can select them.
     let mut config = reader.config;
     let index = PoolIndex::of(&config, &reader.announced);
-    // BGP's findings are kept apart, because its errors become warnings if layer 2 suffices.
-    let earlier = config.findings.len();
+    // BGP's findings are kept apart, because its errors become warnings if layer 2 suffices. `convert` appends them to
+    // the general findings, so move them out afterwards.
+    let first_bgp_finding = config.findings.len();
+    // The keys of `routed` are the positions in `config.pools` of the pools that BGP advertises.
     let routed = reader.bgp.convert(source, &index, &mut config);
-    config.bgp.findings = config.findings.split_off(earlier);
+    config.bgp.findings = config.findings.split_off(first_bgp_finding);
     reader
         .advertisements
         .apply(&mut config, &index, &reader.announced, &routed)?;
+    // BGP is optional if it advertises no pool, or if layer 2 also announces every Service of each such pool.
     let mut advertised = routed.keys().filter_map(|position| config.pools.get(*position));
     config.bgp.is_optional = advertised.all(Pool::announces_all);
     config.findings.extend(settings::check(source));
     config.findings.extend(monitoring::check(source));
     Ok(config)
+}
+
+/// A value that may be a configuration file, which is MetalLB's oldest format.
+struct PossibleFile<'a> {
+    object: &'a Manifest,
+    /// What error messages call the value.
+    field: &'static str,
+    content: &'a Value,
+}
+
+/// The places where a configuration file can be: in a ConfigMap, by itself, or in Helm values.
+fn possible_files(source: &Source) -> Vec<PossibleFile<'_>> {
+    let mut files = Vec::new();
+    for object in &source.objects {
+        if object.kind() == "ConfigMap"
+            && let Some(content) = object.value.pointer("/data/config")
+        {
+            files.push(PossibleFile {
+                object,
+                field: "config",
+                content,
+            });
+        } else if object.kind().is_empty() {
+            // A document without a kind is no Kubernetes object, and may be the file itself.
+            files.push(PossibleFile {
+                object,
+                field: "the file",
+                content: &object.value,
+            });
+        }
+    }
+    for values in &source.values {
+        if let Some(content) = values.tree.get("configInline") {
+            files.push(PossibleFile {
+                object: &values.origin,
+                field: "configInline",
+                content,
+            });
+        }
+    }
+    files
+}
+
+/// The name of the one ConfigMap that MetalLB reads: the configured one if the input has it, or else the first.
+fn config_map_in_use(source: &Source) -> &str {
+    let configured_name = settings::config_map_name(source);
+    let config_maps = || source.objects.iter().filter(|object| is_config_map(object));
+    let configured = config_maps().find(|object| object.name() == configured_name);
+    configured
+        .or_else(|| config_maps().next())
+        .map_or("", Manifest::name)
 }
 
 impl<'a> Reader<'a> {
@@ -243,6 +287,7 @@ impl<'a> Reader<'a> {
             address_pools,
             mut rest,
         } = fields::parse(object, file)?;
+        // `add_file` takes the BGP sections out of `rest`. Any field that remains is unknown.
         self.bgp.add_file(object, &mut rest);
         self.config.findings.extend(fields::unknown(object, "", &rest));
         self.config.findings.extend(
@@ -259,6 +304,7 @@ impl<'a> Reader<'a> {
     }
 
     fn add_legacy(&mut self, object: &'a Manifest, name: String, mut legacy: LegacyPool) -> Result<()> {
+        // A legacy pool contains its BGP advertisements, which `add_pool` takes out of `rest`.
         if legacy.protocol == Protocol::Bgp {
             self.bgp
                 .add_pool(object, &name, self.config.pools.len(), &mut legacy.rest);
@@ -332,8 +378,12 @@ fn check_selectors(object: &Manifest, parent: &str, field: &str) -> Result<()> {
 
 /// The configuration file, if `content` is one or is the text of one.
 fn config_file(object: &Manifest, field: &str, content: &Value) -> Result<Option<Value>> {
-    if !text(content, "").contains("address-pools") {
-        return Ok(content.get("address-pools").map(|_| content.clone()));
+    if let Some(yaml) = content.as_str()
+        && yaml.contains("address-pools")
+    {
+        let documents = object.parse_text(field, yaml)?;
+        return Ok(documents.into_iter().next());
     }
-    Ok(object.parse_text(field, text(content, ""))?.into_iter().next())
+    let is_parsed_file = content.get("address-pools").is_some();
+    Ok(is_parsed_file.then(|| content.clone()))
 }

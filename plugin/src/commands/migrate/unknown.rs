@@ -95,6 +95,7 @@ pub(super) fn of_container(container: &Value, known: Names) -> Vec<String> {
     let variables = items(container, "/env")
         .iter()
         .map(|variable| text(variable, "/name"));
+    // The variables behind `envFrom` are not visible here, so the field itself is reported.
     let sources = items(container, "/envFrom").first().map(|_| "envFrom");
     let names = flags.chain(variables).chain(sources);
     names

@@ -59,10 +59,12 @@ impl Affinity<'_> {
             vec![SelectClient(service), NotIn(Awaited), RemoveClient(service)],
             vec![Deselect],
         ]);
+        // A client that is bound to a local pod stays on this node.
         for pod in self.pod_ids() {
             rules.push(vec![Bound(pod), SelectNode(steering.host.address), RETURN]);
         }
         // The client is unknown here. If this node has missed notices, a peer may have bound it all the same.
+        // Selecting the placeholder `NEEDS_SEARCH` asks the calling chain to start a search.
         if steering.lacks_notices {
             rules.push(vec![SelectNode(NEEDS_SEARCH)]);
             return rules;
@@ -74,6 +76,7 @@ impl Affinity<'_> {
             vec![FROM_PEER, RETURN],
             vec![jump(group)],
             vec![IS_LIVE, record(), RETURN],
+            // With a live node, this rule is reached only if the record did not fit.
             vec![IS_LIVE, NoteFull(Clients)],
         ]);
         rules
@@ -83,6 +86,7 @@ impl Affinity<'_> {
     pub(super) fn pick_pod(&self, notify: Chain) -> Vec<Rule> {
         let service = service_id(self.port);
         let pods = || (0..).zip(self.local.iter().copied());
+        // Matches the clients whose address hashes to the pod with this index.
         let hash_selects = |index: u32| Share(POD_HASH, index..index + 1, self.local.len() as u32);
         let bind = |pod| Bind(self.pod_id(pod), self.timeout);
         let dnat = |pod| Dnat(self.port.frontend.protocol, pod);

@@ -13,9 +13,11 @@
 //! [`Phase::Returned`] ([`probed`]). n1 admits it ([`returned`]), translates it to a pod ([`translate`]), sees it pass
 //! the firewall ([`delivered`]), and records and drops the pod's reply ([`replied`]).
 //!
-//! Any client can copy a probe's headers, and have a peer return the copy. A packet with this node's ID is therefore
-//! dropped, unless it has a source that no client has, or is the first to return of a flow that this node has just
-//! sent.
+//! Any client can copy a probe's headers, and have a peer return the copy. A packet with this node's ID therefore
+//! counts in only two cases, and is otherwise just dropped:
+//!
+//! - Its source is the dummy address, which no client has.
+//! - It belongs to a trial that this node has just sent, and is the first such packet to return.
 //!
 //! Each rule runs from left to right until a statement does not match. `phase` matches a TTL, and `Enter` sets it.
 
@@ -67,6 +69,7 @@ pub(crate) fn ruleset(host: &Host, targets: &BTreeMap<SocketAddr, u16>) -> Rules
     ];
     if host.has_ipvs {
         // Scramble the destination port while the probe passes kube-proxy's IPVS service, which would capture it.
+        // The same rule restores the port afterwards.
         let hide = || vec![vec![HAS_PROBE_TTL, Untracked, PATH_PROBE_OR_TRIAL, TogglePort]];
         chains.extend([(Chain::BeforeIpvs, hide()), (Chain::AfterIpvs, hide())]);
     }
@@ -99,6 +102,7 @@ fn sent(host: &Host) -> Vec<Rule> {
             TRIAL,
             Add(Set::Trials),
         ],
+        // A notice is the packet that tells peers about a flow.
         vec![phase(Phase::Notice), ProbeFrom(NOTICE_TAG), NoTrack],
         // A heartbeat to this node's own rules gets no reply, so a full conntrack table would evict its entry.
         vec![HeartbeatTo(own, Heartbeat::Serving), NoTrack],
@@ -108,6 +112,7 @@ fn sent(host: &Host) -> Vec<Rule> {
 /// Handles an arriving packet that looks like a probe, and sends the peers' probes back.
 fn probed(host: &Host) -> Vec<Rule> {
     let mut rules = vec![
+        // This node's own firewall control has come back.
         vec![
             is_kind(Routed),
             sent_by(host),
@@ -189,6 +194,8 @@ fn replied(host: &Host) -> Vec<Rule> {
     ];
     let on_reply = |statements: &[Statement]| [&is_reply[..], statements].concat();
     let mut rules = Vec::new();
+    // The checkpoints: `Replied` for any reply that has passed the node's filters, `Answered` if it is also leaving
+    // by an Ethernet interface rather than a tunnel, and `Refused` if it is a reset.
     for &index in &host.exits {
         rules.push(on_reply(&[LeavesBy(index), Pass(Answered)]));
     }

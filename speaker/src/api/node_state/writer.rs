@@ -38,9 +38,9 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(30);
 /// The highest debt at which a bucket still has a token.
 const MAX_DEBT: Duration = WRITE_INTERVAL.saturating_mul(WRITE_BURST - 1);
 
-/// The highest debt at which a routine change is written. The number of BGP routes changes with every new Service,
-/// and waits and inconclusive checks with every rollout. Such changes may use only half of the bucket, so that a
-/// fault or the state of a session is not delayed.
+/// The highest debt at which a routine change is written. Every new Service changes the number of BGP routes, and every
+/// rollout causes delayed moves and inconclusive address checks. Such changes may use only half of the bucket, which
+/// leaves tokens for reporting a fault or the state of a session.
 const ROUTINE_DEBT: Duration = WRITE_INTERVAL.saturating_mul(WRITE_BURST / 2 - 1);
 
 /// The object to store.
@@ -123,6 +123,7 @@ impl Writer {
     /// Runs until dropped. Writes nothing while the desired state is `None`.
     pub(super) async fn run(mut self, mut desired: watch::Receiver<Option<Desired>>) {
         let mut backoff = Backoff::with_cap(MAX_BACKOFF);
+        // The reasons for failure that were logged since the last success. Each is logged once.
         let mut logged = Vec::new();
         let mut pauses = self.last_pause.subscribe();
         let mut route_metrics = self.route_metric.subscribe();
@@ -136,6 +137,7 @@ impl Writer {
                     None => Duration::ZERO,
                 };
                 if !delay.is_zero() {
+                    // Wait for a token. A newer state ends the wait, because it may be allowed sooner.
                     let _due = timeout(delay, latest::changed(&mut desired)).await;
                     continue;
                 }
@@ -246,6 +248,7 @@ impl Writer {
             Some(_) => with_timeout(self.api.replace(&self.node, &params, &object)).await?,
             None => with_timeout(self.api.create(&params, &object)).await?,
         };
+        // Take a token from the bucket that allowed this write.
         let full_at = if self.has_prefix_token(&desired) {
             &mut self.prefix_bucket_full_at
         } else {

@@ -56,8 +56,8 @@ impl AddressTable {
         Some((used, limit))
     }
 
-    /// Like [`Self::quota_usage`] for the namespace of the Service `except`. The usage omits the addresses that no
-    /// other Service of that namespace holds, because `except` may be about to give them up.
+    /// Like [`Self::quota_usage`] for the namespace of the Service `except`. The usage omits each address whose only
+    /// user in that namespace is `except`, which may be about to give it up.
     pub(crate) fn quota_usage_of_others(&self, pool: &PoolName, except: &ServiceKey) -> Option<(u32, u32)> {
         let (all, limit) = self.quota_usage(pool, except.namespace())?;
         let own = self.by_service.of(except).filter(|address| {

@@ -38,9 +38,10 @@ pub(crate) fn report_conflict<'a>(
              requested this one."
         ),
     };
-    let reported = before.filter(|before| before.conflict == claim.conflict);
+    let same_conflict_before = before.filter(|before| before.conflict == claim.conflict);
     for holder in &claim.spec.holders {
-        if reported.is_none_or(|before| !before.names(&holder.service)) {
+        let was_warned = same_conflict_before.is_some_and(|before| before.names(&holder.service));
+        if !was_warned {
             let key = holder.service.clone();
             let uid = holder.uid.clone();
             queue.warn(

@@ -99,7 +99,8 @@ impl DepartedServices {
         match &departed.lookup {
             Lookup::Unread | Lookup::Present => Some(Call::ReadService(key.clone())),
             Lookup::NeedsCleanup(service) => {
-                // The condition and annotation identify the finalizer as ours, so all three go together.
+                // While the finalizer must stay, so must our condition and annotation, which identify it as ours. One
+                // patch later removes all three.
                 if finalizer::must_stay(cx.ipam, claims, service) {
                     return None;
                 }
@@ -165,6 +166,7 @@ impl DepartedServices {
         };
         match (&departed.lookup, &lookup) {
             (_, Lookup::Gone | Lookup::Clean) => departed.backoff.reset(),
+            // The Service is still ours. Give the watch time to catch up before the next read.
             (_, Lookup::Present) => departed.backoff.on_error(now),
             // The cleanup patch was accepted, but had no effect.
             (Lookup::NeedsCleanup(_), Lookup::NeedsCleanup(_)) => departed.backoff.on_ineffective(now),

@@ -97,6 +97,7 @@ fn has_sessions(workload: &Workload, namespace: &str) -> bool {
     is_speaker || is_frr_k8s
 }
 
+/// The command that stops a DaemonSet's pods, by giving it a node selector that no node matches.
 fn stop_command(Workload { namespace, name, .. }: &Workload) -> String {
     let patch = r#"{"spec":{"template":{"spec":{"nodeSelector":{"stopped":"yes"}}}}}"#;
     format!("kubectl -n {namespace} patch daemonset {name} -p '{patch}'")
