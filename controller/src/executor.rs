@@ -162,7 +162,8 @@ impl Executor {
             }),
             ..DeleteParams::default()
         };
-        // The response is an object instead of a Status if another client added a finalizer.
+        // The API server returns a Status if the claim is gone. It returns the claim itself (`left`) if another
+        // client's finalizer delays the deletion.
         let still_there = self.claims().delete(&claim_name(address), &params).await?.left();
         Ok(still_there
             .as_ref()

@@ -96,6 +96,7 @@ impl Flows {
 
     /// Does the work that has become due. Returns whether the rules or the Lease may have to change.
     pub(crate) fn tick(&mut self, now: Duration, backend: &mut impl Backend) -> bool {
+        // Delete the conntrack entries of the diverted flows that are due, and repeat the notices that are due.
         let stale = self.cleanup.reclaim(now, || backend.diverted());
         backend.forget(stale);
         backend.replay(self.replication.take_due(now));

@@ -95,6 +95,7 @@ pub(crate) struct Ports {
     pub(crate) unserved: watch::Receiver<Unserved>,
     /// The other hosts that the announcer has seen using or resolving a VIP.
     pub(crate) observed_hosts: Mailbox<ObservedHosts>,
+    /// The recent handover offers, by which the announcer tells a handover from a conflict.
     pub(crate) handovers: RecentHandovers,
     pub(crate) is_proxy_unhealthy: watch::Receiver<bool>,
     /// Probes whether a silent peer's kernel still answers ARP or NDP.
@@ -108,9 +109,12 @@ pub(crate) struct Ports {
     pub(crate) pods: watch::Receiver<Arc<Pods>>,
     /// The state of the BGP sessions, if there are any.
     pub(crate) routing: watch::Receiver<Option<Routing>>,
+    /// When this node last paused, as a frozen VM does.
     pub(crate) last_pause: watch::Sender<Option<Timestamp>>,
+    /// This node's BGP MED, once a failure has lowered it.
     pub(crate) route_metric: watch::Sender<Option<u32>>,
     pub(crate) reports: Mailbox<Reports>,
+    /// What this thread has seen of the node's peers, links and faults.
     pub(crate) observations: Mailbox<Observations>,
     pub(crate) members: watch::Sender<Members>,
     pub(crate) silent_peers: watch::Sender<SilentPeers>,
@@ -145,6 +149,7 @@ pub(crate) async fn run(udp: Gossip, ethernet: Frames, mut ports: Ports) {
             address = %advertised,
             "Joining the other speakers"
         );
+        // A new boot has to join and sync again before it counts as ready.
         ports.guards.begin();
         let config = Config {
             name: ports.addresses.node.clone(),
@@ -194,6 +199,7 @@ async fn wait_for_address(ports: &mut Ports, inputs: &mut Inputs) -> Option<Sock
         if let Some(advertised) = ports.addresses.advertised(&inputs.election_state()) {
             return Some(advertised);
         }
+        // Show the missing address as the reason for not being ready.
         ports.guards.without_address();
         tokio::select! {
             () = ports.shutdown.requested() => return None,

@@ -325,7 +325,8 @@ impl Listen {
         [Self::Arp, Self::Ndp, Self::Dhcp].iter().chain(pings).copied()
     }
 
-    /// [`Self::on_interface`] without DHCP if the address check's socket receives that.
+    /// The protocols of [`Self::on_interface`] that need a socket of their own. If the address check runs
+    /// (`has_check`), its socket also receives the DHCP frames of all interfaces, so DHCP is left out.
     pub(crate) fn needed(answers_pings: bool, has_check: bool) -> impl Iterator<Item = Self> {
         Self::on_interface(answers_pings).filter(move |listen| !has_check || *listen != Self::Dhcp)
     }

@@ -93,6 +93,7 @@ impl PodWriter {
                 result => result?,
             }
         }
+        // The dead node's pods that every one of their Services can do without.
         let pods = endpoints.spare_pods();
         info!(
             event = "node_dead",

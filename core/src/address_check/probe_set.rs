@@ -149,7 +149,10 @@ impl<'a> RunnableCheck<'a> {
         let with_comparison = extent == Extent::WithComparison;
         let peers = ownership.check_peers(self.vip, self.local.link);
         let mut peers = Vec::from_iter(peers.into_iter().map(|(node, link)| Attachment { node, link }));
-        let prober_position = prober_index.checked_rem(peers.len())?;
+        if peers.is_empty() {
+            return None;
+        }
+        let prober_position = prober_index % peers.len();
         peers.rotate_left(prober_position);
         let (&prober, other_peers) = peers.split_first()?;
 

@@ -344,6 +344,7 @@ impl Session {
         } else {
             self.encoder = Encoder {
                 families,
+                // The AS_PATH is this node's ASN for eBGP, and empty for iBGP.
                 path: (!is_internal).then_some(ours.asn),
                 has_four_octet_as: theirs.has_four_octet_as,
             };
@@ -359,6 +360,7 @@ impl Session {
         if self.hold_time.is_zero() {
             return;
         }
+        // RFC 4271, section 4.4, suggests at most a third of the hold time between KEEPALIVEs.
         let longest = self.hold_time / 3;
         let interval = self.settings.keepalive.unwrap_or(longest).min(longest);
         self.hold = Timer::started(self.hold_time, now);

@@ -52,8 +52,7 @@ pub struct VipView {
 /// [`Ownership::revision`] or the claim changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DesiredStatus {
-    /// Write this node as the owner. An owner writes nothing while the status has a competing owner's epoch, or while
-    /// it has left all its links to an owner that gossip does not reach. The two would keep overwriting each other.
+    /// Write this node as the owner.
     Own {
         /// The epoch.
         epoch: u64,
@@ -106,8 +105,8 @@ impl Ownership {
         self.vips.revision() + self.planner.revision()
     }
 
-    /// Whether reconciliation stopped after a full batch. The driver should hold back new cluster state meanwhile,
-    /// because each change can restart the work.
+    /// Whether some VIPs still wait to be reconciled, because one call handles only a limited number. The caller
+    /// should delay new cluster state until this is false, because each change can restart the work.
     pub const fn is_interrupted(&self) -> bool {
         self.is_interrupted
     }
@@ -132,21 +131,23 @@ impl Ownership {
         if self.is_synced() {
             return Vec::new();
         }
-        // A peer can be ranked only once it has the cluster state.
-        let is_known = |peer: &Peer| {
-            peer.is_synced()
-                && peer
-                    .profile()
-                    .is_some_and(|profile| profile.stage != Stage::Starting)
+        let is_known = |node: &NodeName| {
+            let Some(peer) = self.peers.get(node) else {
+                return false;
+            };
+            let has_sent_epochs = self.epoch_sync.has_all_from(node);
+            // A starting peer lacks the cluster state, so it cannot be ranked as a candidate yet.
+            let has_started = peer
+                .profile()
+                .is_some_and(|profile| profile.stage != Stage::Starting);
+            has_sent_epochs && peer.is_synced() && has_started
         };
         let ready = self.cluster_state().nodes.iter().filter(|(_, node)| node.ready);
         let awaited: BTreeSet<_> = ready
             .map(|(name, _)| name)
             .chain(self.peers.live_names())
             .filter(|node| *node != self.peers.local())
-            .filter(|node| {
-                !(self.epoch_sync.has_all_from(node) && self.peers.get(node).is_some_and(is_known))
-            })
+            .filter(|node| !is_known(node))
             .collect();
         awaited.into_iter().cloned().collect()
     }
@@ -164,6 +165,7 @@ impl Ownership {
 
     /// Whether this node's own watches work, including EndpointSlices if it needs them.
     pub fn follows_api(&self) -> bool {
+        // `transfer` fetches a peer's cluster state, and is idle while this node's own watches work.
         self.transfer.is_idle() && self.cluster_state().are_endpoints_listed
     }
 
@@ -243,16 +245,16 @@ impl Ownership {
             .chain([(self.peers.local(), !self.cluster_state().is_proxy_unhealthy)])
     }
 
-    /// The live peers whose last two periodic messages are missing. The failure detector takes seconds to mark a peer
-    /// down that owns nothing.
+    /// The peers that still count as live, but have missed their last two digests (periodic gossip messages). This
+    /// shows a failure early: for a peer without VIPs, the failure detector needs several seconds.
     pub fn unresponsive_peers(&self, now: Time) -> impl Iterator<Item = &NodeName> {
         let since = Time::from_origin(now.since_origin().saturating_sub(self.peers.digest_lifetime()));
         let peers = self.peers.live();
         peers.filter_map(move |(node, peer)| (!peer.sent_digest_after(since)).then_some(node))
     }
 
-    /// [`Self::speakers`], and those that have only just gone. An excluded or drained node owns a VIP only if none of
-    /// them can.
+    /// The speakers that could own a VIP in place of an excluded or drained node, and whether each one's service
+    /// proxy is healthy. These are [`Self::speakers`], plus the speakers that have gone within the last 3 s.
     pub const fn substitutes(&self) -> &BTreeMap<NodeName, bool> {
         self.cluster.substitutes.speakers()
     }
@@ -277,7 +279,7 @@ impl Ownership {
     pub fn last_resort(&self) -> Option<Withheld> {
         let node = self.cluster_state().nodes.get(self.peers.local())?;
         let withheld = out_of_service(node)?;
-        let is_candidate = |vip: &IpAddr| self.candidates(*vip).local_interfaces(*vip).is_ok();
+        let is_candidate = |vip: &IpAddr| self.is_local_candidate_for(*vip);
         self.vips.all_owned().iter().any(is_candidate).then_some(withheld)
     }
 
@@ -351,26 +353,31 @@ impl Ownership {
     /// Whether this node should remove its own name from the status of an unowned VIP.
     fn must_clear_own_name(&self, vip: IpAddr) -> bool {
         let expects_vip_back = if self.lifecycle.is_exiting() {
-            // A speaker that starts during this one's restart learns from the status which node to wait for.
+            // The VIP may be left to the next speaker on this node. The name then stays in the status, where a peer
+            // that starts in the meantime reads which node to wait for.
             self.waits.keeps_across_restart(vip, self.candidates(vip))
         } else {
-            // The VIP is about to be taken over, and this node is a candidate.
-            self.vips.orphan(vip).is_some() && self.candidates(vip).local_interfaces(vip).is_ok()
+            let awaits_takeover = self.vips.orphan(vip).is_some();
+            awaits_takeover && self.is_local_candidate_for(vip)
         };
         if expects_vip_back {
             return false;
         }
-        let entry = self.replicator.table().get(vip);
-        let has_released = entry.is_some_and(|entry| entry.standing.is_released());
+        // If this node has gossiped that it gave the VIP up without a successor, it clears its name at once.
+        let own_record = self.replicator.table().get(vip);
+        let has_released = own_record.is_some_and(|record| record.standing.is_released());
         self.is_status_stale(vip) || has_released
     }
 
     /// Whether this node should remove a peer's name from the status. Only the live speaker with the lowest name does.
     fn must_clear_dead_owner(&self, vip: IpAddr, named: &NodeName) -> bool {
-        if !self.is_status_stale(vip) || self.is_live(named) {
-            return false;
-        }
-        self.peers.live_names().all(|node| self.peers.local() < node)
+        let has_lowest_name = || self.peers.live_names().all(|peer| self.peers.local() < peer);
+        self.is_status_stale(vip) && !self.is_live(named) && has_lowest_name()
+    }
+
+    /// Whether this node is eligible for a VIP, and has an interface to announce it on.
+    fn is_local_candidate_for(&self, vip: IpAddr) -> bool {
+        self.candidates(vip).local_interfaces(vip).is_ok()
     }
 
     /// Whether a VIP has been unowned for long enough to clear its status, and does not wait for its former owner.
@@ -378,14 +385,24 @@ impl Ownership {
         self.vips.history(vip).is_none_or(History::is_status_stale) && !self.waits.is_waiting(vip)
     }
 
+    /// The status for a VIP that this node owns, or `None` to leave the stored status alone.
     fn owner_status(&self, vip: IpAddr, owned: &Owned) -> Option<DesiredStatus> {
+        // Before its first announcement, an owner probes whether another host uses the VIP. `host` is the MAC
+        // address of such a host. The probe is clear if it has ended without a reply.
         let host = owned.conflicts.host();
         if owned.conflicts.is_probing() {
             let has_result = host.is_some() || owned.conflicts.is_probe_clear(&owned.interfaces);
             return has_result.then_some(DesiredStatus::Try { host });
         }
+        // In a gossip partition, a VIP can have two owners. The losing one writes nothing, or the two would keep
+        // overwriting each other. This node has lost if it has stopped answering in favor of the other owner.
+        if owned.has_yielded_all_links() {
+            return None;
+        }
+        // It has also lost if the status has a higher epoch, or names an unreachable node at the same epoch.
         let claim = self.cluster_state().claims.get(&vip);
-        if owned.has_yielded_all_links() || claim.is_some_and(|claim| owned.is_outbid(claim, &self.peers)) {
+        let status_names_rival = claim.is_some_and(|claim| owned.is_outbid(claim, &self.peers));
+        if status_names_rival {
             return None;
         }
         Some(DesiredStatus::Own {
@@ -393,16 +410,20 @@ impl Ownership {
             reason: owned.term.reason,
             from: owned.term.from.clone(),
             interfaces: owned.answering(),
-            // The host may since have turned out to be a peer.
+            // Omit the conflicting host if its MAC address has since turned out to belong to a peer.
             stranger: host.filter(|mac| self.peers.with_mac(*mac).is_none()),
         })
     }
 
     /// The record that wins among those of all live speakers.
     pub(super) fn winner(&self, vip: IpAddr) -> Option<Record> {
-        self.vips.winner(vip, &self.peers, self.isolation.demoted(vip))
+        // If this node took the VIP while it may have been isolated, its record competes with a lower epoch.
+        let own_demotion = self.isolation.demoted(vip);
+        self.vips.winner(vip, &self.peers, own_demotion)
     }
 
+    /// Answers which nodes may own a VIP. If this node is the owner, more lenient rules apply to avoid needless
+    /// moves: for example, recent changes of a Node's readiness are ignored.
     pub(super) fn candidates(&self, vip: IpAddr) -> Candidates<'_> {
         Candidates::new(&self.cluster, &self.peers, &self.lifecycle).for_owner_if(self.vips.is_owned(vip))
     }

@@ -150,6 +150,7 @@ impl Client {
         let mut events = events.map_err(cause).boxed();
         // Wait until the initial list is in the store.
         loop {
+            // `find` turns a 404 into `None`.
             let Some(event) = self.find(events.try_next()).await? else {
                 return Ok(None);
             };

@@ -100,6 +100,7 @@ impl Diff {
             .filter_map(|pool| new_interfaces(before, pool))
             .collect();
         let mut after = before.clone();
+        // A new pool also replaces a stored one that could not be parsed.
         after.unreadable.retain(|object| {
             !object
                 .metadata
@@ -121,8 +122,9 @@ impl Diff {
             let loses_announcement = |address: IpAddr| {
                 is_served(before, &old_placement, address) && !is_served(&after, &new_placement, address)
             };
-            // A change that the old pools would bring about too is not an effect of the new ones.
-            if old.decision(key).addresses != change.after && change.effect != Effect::Unchanged {
+            // The controller may be about to make the same change with the old pools. Such a change is left out.
+            let is_due_to_new_pools = old.decision(key).addresses != change.after;
+            if is_due_to_new_pools && change.effect != Effect::Unchanged {
                 changes.push(change);
             } else if let Some(address) = current.iter().find(|address| loses_announcement(**address)) {
                 let cause = if before.bgp_exports(*address).is_empty() && after.address(*address).has_layer2 {

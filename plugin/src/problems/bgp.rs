@@ -57,6 +57,7 @@ pub(crate) fn of_address(snapshot: &Snapshot, address: IpAddr) -> Vec<Finding> {
             Vec::new()
         };
     }
+    // The peers that are configured to get a route to the address.
     let peers: BTreeSet<_> = snapshot
         .bgp_exports(address)
         .into_iter()
@@ -64,6 +65,7 @@ pub(crate) fn of_address(snapshot: &Snapshot, address: IpAddr) -> Vec<Finding> {
         .collect();
     let mut findings = of_unusable_objects(snapshot);
     findings.extend(sessions::check(snapshot, |peer| {
+        // If the speakers' configuration may differ from the snapshot's, any session may carry the route.
         peers.contains(peer) || snapshot.is_bgp_unknown()
     }));
     let covering = snapshot.covering(address).into_iter();
@@ -85,6 +87,7 @@ pub(crate) fn of_route(snapshot: &Snapshot, routing: &Routing<'_>, address: IpAd
     if connected.iter().any(|node| routing.advertises(address, node)) {
         return None;
     }
+    // Ask why the first connected node sends no route, as an example for all of them.
     let reason = routing.serving(address, first, None).route.err()?;
     let meaning = describe_unrouted(reason);
     let message = format!("No node with an established BGP session advertises it. On {first}: {meaning}.");
@@ -116,6 +119,7 @@ pub(crate) fn of_pools(snapshot: &Snapshot, is_wanted: impl Fn(&str) -> bool) ->
         .flat_map(|node| snapshot.lans(node))
         .collect();
     let layout = forecast::layout(snapshot);
+    // A pool's share is the set of addresses that belong to it. Find the first one in a subnet of the nodes.
     let routed = layout.shares().filter(|(name, _)| is_bgp_only(name.as_str()));
     let findings = routed.filter_map(|(name, share)| {
         let (address, lan) = lans.iter().find_map(|lan| {
@@ -204,6 +208,7 @@ fn of_interface(snapshot: &Snapshot, peer: &Peer) -> Option<Finding> {
 /// Reports an advertisement that selects no pool, peer or node. Having no peer is an error if that leaves an
 /// address unreachable, so that the cause is listed before the symptom.
 fn of_advertisement(snapshot: &Snapshot, advertisement: &Advertisement) -> Vec<Finding> {
+    // Whether this advertisement applies to an address that depends on BGP, but has no route.
     let is_unreachable = |address: IpAddr| {
         let covering = snapshot.covering(address);
         covering.iter().any(|other| other.name == advertisement.name)
@@ -214,6 +219,7 @@ fn of_advertisement(snapshot: &Snapshot, advertisement: &Advertisement) -> Vec<F
     let is_error = peers.is_empty() && snapshot.claims.keys().copied().any(is_unreachable);
     let object = format!("BGPAdvertisement {}", advertisement.name);
     let finding = |reason, message: &str| Finding::new(reason, &object, message).error_if(is_error);
+    // A pool that cannot be parsed still exists, so its name is not reported as unknown.
     let unreadable = snapshot
         .unreadable
         .iter()

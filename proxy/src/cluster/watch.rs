@@ -54,7 +54,8 @@ pub(crate) fn start(
         .labels("!service.kubernetes.io/headless");
     tokio::spawn(follow(slices, view::slice, Event::Slice, sink.clone()));
 
-    // Older manifests lack the permissions for these, and some also the CRDs.
+    // Older manifests lack the permissions or CRDs for the next three watches. Their guards belong to a throwaway
+    // `Readiness`, so that they cannot keep the proxy unready.
     let optional = |kind: ApiResource| {
         let guard = Readiness::new().guard("list of pools and BGP objects");
         (
@@ -106,8 +107,8 @@ async fn test_api_server(
 ) {
     let mut has_answered = false;
     while sink.send(Event::Answered(has_answered)).await.is_ok() {
-        // Sleep until the watches fail. Do not wait after sending `Answered(true)`, because that result must be
-        // withdrawn once the watches recover.
+        // After sending `false`, block until the watches fail. After sending `true`, keep polling, so that `false`
+        // follows when they recover.
         if !has_answered && watches_work.wait_for(|watches_work| !watches_work).await.is_err() {
             return;
         }

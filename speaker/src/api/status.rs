@@ -80,15 +80,15 @@ impl Observed {
             && (self.conflict.is_some() || self.diagnosis.as_deref().is_some_and(is_from_speaker))
     }
 
-    /// The merge patch for a claim that has no election, because only BGP advertises it. The patch sets
-    /// `diagnosis`. If there is none, or a stored conflict must go first, it removes the conditions that speakers
-    /// wrote.
+    /// The merge patch for a claim that has no election, because only BGP advertises it.
     pub(crate) fn unelected_patch(&self, diagnosis: Option<&Condition>) -> Option<Value> {
         if let Some(diagnosis) = diagnosis
             && self.conflict.is_none()
         {
             return diagnosis_patch(diagnosis, self);
         }
+        // Either no diagnosis is wanted, or a stored conflict must be removed first. Remove the conditions that
+        // speakers wrote, and keep the controller's.
         if !self.has_speaker_conditions() {
             return None;
         }
@@ -160,7 +160,8 @@ impl Desired {
                 .map(|conflict| [api_condition(CONFLICT, conflict)]);
             status.insert("conditions".to_owned(), json!(conflict));
         }
-        // An owner that was wrongly cleared or replaced also restores `lastMove`.
+        // The owner can also differ at the same epoch, if another writer wrongly cleared or replaced it. `lastMove`
+        // is then restored along with the owner.
         if is_new_epoch || self.owner_node() != observed.owner_node() {
             let LastMove { from, reason } = &self.last_move;
             let moved = ClaimMove {
@@ -200,8 +201,8 @@ fn diagnosis_patch(diagnosis: &Condition, observed: &Observed) -> Option<Value> 
     let is_current = observed.diagnosis.as_ref().is_some_and(|stored| {
         stored.says_same(diagnosis) || (is_from_speaker(stored) && stored.since >= diagnosis.since)
     });
-    // Write no diagnosis while another host uses the address. A diagnosis is removed by the next owner's patch, and
-    // such an address gets no owner, so one from a briefly isolated node would stay forever.
+    // Write no diagnosis while another host uses the address. Only an owner's patch removes a diagnosis, and the
+    // status of such an address gets no owner. A wrong diagnosis would therefore stay forever.
     let is_in_use = observed
         .conflict
         .as_ref()

@@ -113,6 +113,7 @@ impl Bgp {
         if let Some(startup) = self.startup.take() {
             tokio::spawn(startup.run());
         }
+        // The BGPPeers that select this node, and thus need a session.
         let targets = self.objects.targets(cluster.nodes.get(&self.node));
         let Some(config) = self.config(pools) else {
             return;
@@ -121,12 +122,13 @@ impl Bgp {
         self.has_bgp_only =
             !config.advertisements.is_empty() && cluster.claims.values().any(|claim| self.is_bgp_only(claim));
         self.next_hops = next_hops::add_claims(&config, cluster);
-        // Copy the state if the cluster uses BGP at all. Even without sessions of its own, this speaker may be the
-        // reporter.
-        let mut routed = if config.peers.is_empty() && targets.is_empty() {
-            ClusterState::default()
-        } else {
+        // The BGP thread gets a copy of the state if the cluster uses BGP at all. A speaker without sessions needs the
+        // copy too, because it may be the reporter.
+        let uses_bgp = !config.peers.is_empty() || !targets.is_empty();
+        let mut routed = if uses_bgp {
             cluster.clone()
+        } else {
+            ClusterState::default()
         };
         // Mark new endpoints as fresh for a while, so that the routes prefer nodes whose proxy has had time to
         // install its rules. A Service that has only fresh endpoints does not wait.
@@ -181,7 +183,7 @@ impl Bgp {
         &mut self,
         with_speaker_conditions: impl FnOnce(&dyn Fn(&ClaimInfo) -> bool) -> BTreeSet<IpAddr>,
     ) -> BTreeMap<IpAddr, Option<Arc<Condition>>> {
-        // An early return forgets the pending diagnoses.
+        // Take the pending diagnoses out of `self`, so that the early returns below discard them.
         let mut unrouted = std::mem::take(&mut self.unrouted);
         if !self.has_bgp_only {
             return BTreeMap::new();
@@ -214,6 +216,8 @@ impl Bgp {
                 );
             }
         }
+        // The election's diagnoses consider only layer 2. Remember them, and override them with diagnoses that also
+        // consider BGP.
         let has_diagnosis = self.unowned.record(reports);
         if has_diagnosis {
             reports.extend(self.revised_diagnoses());

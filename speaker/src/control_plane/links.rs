@@ -36,9 +36,11 @@ pub(super) fn locate(
     let is_usable =
         |own: IpAddr| own != vip && Family::of(own) == Family::of(vip) && !subnet::is_link_local(own);
     let is_previous = |own: IpAddr| previous.is_some_and(|link| link.node_address == own);
-    let own = addresses(&allowed, interfaces)
-        .filter(|own| is_usable(own.addr()))
-        .min_by_key(|own| (!is_previous(own.addr()), !own.contains(&vip)))?;
+    let usable = || addresses(&allowed, interfaces).filter(|own| is_usable(own.addr()));
+    let own = usable()
+        .find(|own| is_previous(own.addr()))
+        .or_else(|| usable().find(|own| own.contains(&vip)))
+        .or_else(|| usable().next())?;
     Some(Link {
         node_address: own.addr(),
         interfaces: allowed,

@@ -1,4 +1,4 @@
-//! Polls `/readyz` of the local API server, and notes which VIPs it cannot serve.
+//! Polls `/readyz` of the local API server, and notes which VIPs its certificate lacks.
 //!
 //! Like a kubelet's probe, it accepts any certificate. The token that it may send has no permissions.
 //!
@@ -84,10 +84,11 @@ pub(super) struct Checker {
     server: Option<Server>,
     /// Whether the last request that was not refused had the token.
     needs_token: bool,
-    /// Until this time a refusal counts as a failure, because the server may be starting. `None` once `/readyz` has
-    /// succeeded; a refusal then stays a failure.
+    /// The end of the `STARTUP` period. A server that still refuses every request then has locked the checker
+    /// out. `None` once `/readyz` has succeeded, which proves that the checker has access.
     starting_until: Option<Instant>,
-    /// The node has an etcd member, so a failure to connect to it counts.
+    /// Whether a local etcd member has ever been healthy. Until then, a failed connection may only mean that this
+    /// node runs no etcd.
     has_seen_etcd: bool,
 }
 
@@ -169,14 +170,17 @@ impl Checker {
         }
     }
 
-    /// Whether a refusal says nothing about the server's health. A starting server also refuses valid requests.
+    /// Whether the response means that the checker lacks access, rather than that the server is unhealthy.
     fn is_locked_out(&self, status: StatusCode, has_token: bool) -> bool {
         if status == StatusCode::UNAUTHORIZED && !has_token {
             return true;
         }
-        // A server that has never passed the check, and still refuses it after `STARTUP`, does not accept this
-        // checker. If it has passed before, `starting_until` is `None`, and the refusal is a real failure.
-        let has_started = self.starting_until.is_some_and(|until| until <= Instant::now());
+        let Some(starting_until) = self.starting_until else {
+            // The checker has had access before, so a refusal is a fault of the server.
+            return false;
+        };
+        // A starting server also refuses valid requests.
+        let has_started = starting_until <= Instant::now();
         is_refusal(status) && has_started
     }
 
@@ -315,6 +319,7 @@ fn is_refusal(status: StatusCode) -> bool {
 
 /// Interprets a response of `/readyz`. Returns the result, and a message with the status and the failed checks.
 fn judge(status: StatusCode, body: &str) -> (Check, String) {
+    // A failed check is a line such as "[-]etcd failed: reason withheld".
     let failed = body
         .lines()
         .filter_map(|line| line.strip_prefix("[-]")?.split(' ').next());

@@ -68,7 +68,7 @@ impl Reporter {
         // The plan's `trials` are new VIPs that this node is still probing for conflicts.
         let owned = plan.announcements.keys().chain(plan.trials.keys());
         let vips: BTreeSet<IpAddr> = owned.chain(context.named_owners.keys()).copied().collect();
-        // The VIPs that neither loop below finds a status for remain in `gone`, and their reports are retracted.
+        // Each VIP that still has a status is removed from `gone` below. The remaining reports are retracted.
         let mut gone: BTreeSet<IpAddr> = self.reported.keys().copied().collect();
         let mut reports = Reports::new();
         for vip in vips {
@@ -103,6 +103,7 @@ impl Reporter {
                 None => self.reported.remove(vip),
             };
         }
+        // Drop the owner values that no report uses any more.
         self.owners.retain(|owner| Arc::strong_count(owner) > 1);
         reports
     }
@@ -158,6 +159,7 @@ impl Reporter {
             owner,
             since,
             last_move,
+            // `begin` sets the transition time, and keeps the earlier one if the conflict continues.
             conflict: conflict.map(|conflict| conflict.begin(conflict_before, now)),
             conflicting_host: host,
             diagnosis: None,

@@ -110,17 +110,18 @@ impl Monitor {
         let previous = std::mem::take(&mut self.suspects);
         self.attempts
             .retain(|_, attempt| now.time < attempt.retry_at + MAX_BACKOFF);
+        // The speakers have made progress if a claim that was waiting for them now has an owner or a cause.
         for (address, suspect) in &previous {
             if suspect.reason == Unannounced::NoSpeaker && view.is_reported(*address) {
                 self.speaker_progress_at = now.time;
             }
         }
         // Only the Services that have the condition or hold an unannounced address can need a write.
-        let marked = cache
+        let with_condition = cache
             .services
             .iter()
             .filter(|(_, cached)| cached.announced.is_some());
-        let mut services: BTreeSet<ObjectKey> = marked.map(|(key, _)| key.clone()).collect();
+        let mut services: BTreeSet<ObjectKey> = with_condition.map(|(key, _)| key.clone()).collect();
         for (key, cached) in cache.claims.iter() {
             let Some(cached) = cached else { continue };
             let claim = &cached.claim;
@@ -240,13 +241,14 @@ fn service_write(
     view: &View<'_>,
     now: Now,
 ) -> Option<(Option<Unannounced>, Write)> {
+    // The Service's claims, each with its stored reason.
     let ingress = service.status.ingress.iter();
     let claims = ingress.filter_map(|ingress| view.lookup(ingress.address?));
     let claims: Vec<_> = claims.filter(|(claim, _)| claim.names(&service.key)).collect();
-    if claims
+    let is_bgp_unknown = claims
         .iter()
-        .any(|&(claim, stored)| view.is_served(claim, stored).is_none())
-    {
+        .any(|&(claim, stored)| view.is_served(claim, stored).is_none());
+    if is_bgp_unknown {
         // The BGP lists are incomplete, so leave the Service as it is.
         return None;
     }
@@ -262,7 +264,7 @@ fn service_write(
     // A condition has one reason. `Unannounced` declares its variants in order of precedence.
     let reason = failures.clone().map(|(_, reason)| reason).min();
     let stored = view.cache.services.get(key)?.announced.as_deref();
-    let event = |code: &str, message: &str| KubernetesEvent {
+    let new_event = |code: &str, message: &str| KubernetesEvent {
         regarding: Regarding::Service {
             key: service.key.clone(),
             uid: service.uid.clone(),
@@ -271,6 +273,7 @@ fn service_write(
         reason: code.to_owned(),
         message: message.to_owned(),
     };
+    // `entry` is the patch's list item, which either sets or deletes the condition.
     let (entry, event) = if let Some(reason) = reason {
         let texts: Vec<String> = failures
             .map(|(claim, reason)| service_message(claim, reason))
@@ -285,7 +288,7 @@ fn service_write(
         let is_new = stored.is_none_or(|stored| stored.reason != wanted.reason);
         (
             json!(wanted),
-            is_new.then(|| event(&wanted.reason, &wanted.message)),
+            is_new.then(|| new_event(&wanted.reason, &wanted.message)),
         )
     } else {
         // When a claim's cause changes, it has no condition until the new reason has lasted for the timeout. The
@@ -296,8 +299,8 @@ fn service_write(
         if stored.is_none() || is_still_unserved {
             return None;
         }
-        let event =
-            (!claims.is_empty()).then(|| event(Reason::Announced.as_str(), "All addresses are announced"));
+        let event = (!claims.is_empty())
+            .then(|| new_event(Reason::Announced.as_str(), "All addresses are announced"));
         (json!({"$patch": "delete", "type": SERVICE_ANNOUNCED}), event)
     };
     let patch = patch(&service.resource_version, &json!([entry]));

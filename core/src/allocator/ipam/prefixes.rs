@@ -100,6 +100,7 @@ impl Prefixes {
 }
 
 impl Ipam {
+    /// Stores which prefix a pool uses. `Written`, the default, means that the pool has no `followPrefix`.
     pub(super) fn set_prefix_mode(&mut self, pool: &PoolName, mode: PrefixMode) {
         let before = match mode {
             PrefixMode::Written => self.prefixes.modes.remove(pool),
@@ -126,7 +127,7 @@ impl Ipam {
             }
         }
         let written = Layout::compile(self.pools.stored());
-        // No pool follows a prefix, or did until now, so there is nothing to move.
+        // Neither the new layout nor the previous one has a pool with `followPrefix`, so nothing moves.
         if current.is_empty() && self.prefixes.current.is_empty() {
             self.table.set_layout(written);
             return;
@@ -213,6 +214,7 @@ impl Ipam {
         let Some(claim) = self.claim(address) else {
             return;
         };
+        // The successor is unavailable if it is excluded, or in the status of another load balancer's Service.
         if self.table.is_excluded(successor)
             || self.table.in_status().foreign_service_with(successor).is_some()
         {
@@ -220,6 +222,7 @@ impl Ipam {
         }
         for holder in claim.spec.holders.clone() {
             let key = &holder.service;
+            // The holder moves if it still has the old address, and may share the successor with any holders there.
             let terms = SharingSpec::of_holder(&holder);
             // These holders already share an address, so the pool's rule about namespaces is not applied again.
             let joiner = Joiner {

@@ -32,6 +32,13 @@ use crate::time::Time;
 /// to the node that is reported NotReady last, or Ready first.
 const READINESS_DEBOUNCE: Duration = Duration::from_secs(12);
 
+/// A deleted pool whose advertisements still apply for a while.
+#[derive(Clone, Debug)]
+struct DeletedPool {
+    advertisements: Vec<Advertisement>,
+    until: Time,
+}
+
 /// This speaker's view of the cluster and of its own interfaces.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterView {
@@ -42,8 +49,8 @@ pub(crate) struct ClusterView {
     adopted: Arc<ClusterState>,
     /// `adopted`, with the deleted pools restored and the fresh endpoints marked.
     effective: Arc<ClusterState>,
-    /// The advertisements of each recently deleted pool, and when they expire.
-    deleted_pools: BTreeMap<String, (Vec<Advertisement>, Time)>,
+    /// The recently deleted pools, by name.
+    deleted_pools: BTreeMap<String, DeletedPool>,
     /// The endpoints that became ready in the last 2 s.
     fresh: FreshEndpoints<Time>,
     /// The Nodes whose readiness has changed recently, and when their debounce ends.
@@ -118,9 +125,11 @@ impl ClusterView {
     ) -> Arc<ClusterState> {
         for (pool, advertisements) in &self.adopted.pools {
             if !new.pools.contains_key(pool) {
-                let until = now + timers.timing().linger;
-                self.deleted_pools
-                    .insert(pool.clone(), (advertisements.clone(), until));
+                let deleted = DeletedPool {
+                    advertisements: advertisements.clone(),
+                    until: now + timers.timing().linger,
+                };
+                self.deleted_pools.insert(pool.clone(), deleted);
             }
         }
         self.deleted_pools.retain(|pool, _| !new.pools.contains_key(pool));
@@ -135,14 +144,15 @@ impl ClusterView {
             }
         }
         timers.set(Timer::Readiness, self.unstable_until.values().min().copied());
-        self.fresh.observe(&new, now + timers.timing().proxy);
+        let fresh_until = now + timers.timing().proxy;
+        self.fresh.observe(&new, fresh_until);
         self.adopted = new;
         self.rebuild(timers)
     }
 
     /// Drops the deleted pools and fresh marks whose time is over, and returns the previous [`Self::state`].
     pub(crate) fn expire_grace(&mut self, now: Time, timers: &mut Timers) -> Arc<ClusterState> {
-        self.deleted_pools.retain(|_, (_, until)| *until > now);
+        self.deleted_pools.retain(|_, deleted| deleted.until > now);
         self.fresh.expire(now);
         self.rebuild(timers)
     }
@@ -150,16 +160,16 @@ impl ClusterView {
     /// Computes [`Self::state`] again, and returns the previous one.
     fn rebuild(&mut self, timers: &mut Timers) -> Arc<ClusterState> {
         let mut cluster = Arc::clone(&self.adopted);
-        for (pool, (advertisements, _)) in &self.deleted_pools {
+        for (pool, deleted) in &self.deleted_pools {
             Arc::make_mut(&mut cluster)
                 .pools
-                .insert(pool.clone(), advertisements.clone());
+                .insert(pool.clone(), deleted.advertisements.clone());
         }
         let fresh_until = self.fresh.next_expiry();
         if fresh_until.is_some() {
             self.fresh.mark(Arc::make_mut(&mut cluster));
         }
-        let pools = self.deleted_pools.values().map(|(_, until)| *until);
+        let pools = self.deleted_pools.values().map(|deleted| deleted.until);
         timers.set(Timer::Grace, pools.chain(fresh_until).min());
         self.segments = OnceLock::new();
         std::mem::replace(&mut self.effective, cluster)
@@ -222,6 +232,7 @@ impl ClusterView {
         interfaces.iter().filter(move |interface| {
             let admits = |patterns: &[String]| admits_link(patterns, interface, node_ip);
             let mut advertisements = self.effective.pools.values().flatten();
+            // An empty list of interface patterns selects the default links.
             admits(&[]) || advertisements.any(|advertisement| admits(&advertisement.interfaces))
         })
     }
@@ -259,7 +270,9 @@ impl ClusterView {
         let cluster = self.state();
         let links = self.local.links();
         let node_ip = cluster.internal_ip(&self.node);
-        // With BGP alone, gossip over a second link must not hide the loss of the node's own network.
+        // The cluster has no layer 2 VIPs, as with BGP alone. Gossip over Ethernet uses the returned links, so
+        // return only the link of the node's address. Over a second link, peers would still hear a node that has
+        // lost its main network.
         if cluster.complete
             && let Some(own) = node_ip
         {

@@ -166,8 +166,9 @@ impl History {
             RecordState::Released { reason, .. } => self.note_loss(peer, epoch, reason),
             RecordState::Silent => {
                 self.publishers.remove(peer);
-                // The entry has the winner's epoch, but not its name. Store a provisional loss for that winner: if its
-                // record never arrives, it has failed, and the VIP is taken over with the reason `NodeDown`.
+                // The peer gave the VIP up to another node, and tells only that winner's epoch. The winner may fail
+                // before its own record arrives here. Store a loss for that case, so that the takeover gets the
+                // reason `NodeDown`.
                 if self.last_loss.as_ref().is_none_or(|last| last.epoch < epoch) {
                     self.last_loss = Some(Loss {
                         epoch,
@@ -225,7 +226,8 @@ impl History {
         let has_changed = self
             .vacancy
             .update(|vacancy| vacancy.advance(now, vip, claim, timers));
-        self.unowned_since.update(|since| *since = since.or(Some(now)));
+        self.unowned_since
+            .update(|since| *since = Some(since.unwrap_or(now)));
         let had_owner = self.owner.take().is_some();
         had_owner || has_changed
     }

@@ -68,11 +68,8 @@ fn load_balancers(
 fn product(workload: &Workload) -> Option<&'static str> {
     let is_true = |name| workload.variable(name) == Some("true");
     if workload.is_metallb("controller") || workload.is_metallb("speaker") {
-        workload
-            .flag("lb-class")
-            .iter()
-            .all(|class| class.is_empty())
-            .then_some("MetalLB")
+        let has_class = workload.flag("lb-class").iter().any(|class| !class.is_empty());
+        if has_class { None } else { Some("MetalLB") }
     } else if workload.has_image(&["kube-vip"]) {
         // kube-vip often serves only the control plane's address.
         (is_true("svc_enable") && !is_true("lb_class_only")).then_some("kube-vip")

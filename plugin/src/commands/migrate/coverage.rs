@@ -43,6 +43,7 @@ impl Coverage {
                     continue;
                 };
                 let entries = pool.spec.layer2_selectors();
+                // Each BGPAdvertisement of the pool, paired with each peer that it would send the address to.
                 let exports = bgp.exports(pool, address);
                 if entries.iter().any(|(_, selectors)| applies(selectors)) {
                     coverage.layer2.insert(address, pool.name_any());

@@ -34,9 +34,7 @@ pub(super) fn of_controllers<'a>(
 
 /// The namespace to convert, or `None` if no pool names one.
 ///
-/// `asked` (from `-n`) wins, unless all pools are elsewhere. Otherwise the first pool's namespace is taken. If
-/// other namespaces have pools too, this fails rather than guess when one of them looks more like the product's, or
-/// when no pool is of the product's current resource kind.
+/// `asked` is the value of `-n`. It is ignored, with a finding, if the files have pools only in other namespaces.
 pub(super) fn of_files(
     product: &Product,
     objects: &[Manifest],
@@ -44,19 +42,37 @@ pub(super) fn of_files(
     findings: &mut Vec<Finding>,
 ) -> Result<Option<String>> {
     let own = objects.iter().filter(|object| (product.is_namespaced)(object));
-    let (mut pools, others): (Vec<&Manifest>, Vec<&Manifest>) =
+    let (pools, related): (Vec<&Manifest>, Vec<&Manifest>) =
         own.partition(|object| (product.has_pools)(object));
     if let Some(asked) = asked {
-        if pools.is_empty() || pools.iter().any(|pool| ["", asked].contains(&pool.namespace())) {
+        if pools.is_empty() || pools.iter().any(|pool| may_be_in(pool, asked)) {
             return Ok(Some(asked.to_owned()));
         }
         let message = format!("No pool is in the namespace {asked}, so -n is ignored.");
         findings.push(Finding::new(Reason::OtherNamespace, "Files", message).with_fix("Correct or omit -n."));
     }
-    // Older formats beside the current one are usually leftovers.
-    let is_current = |pool: &&Manifest| product.kinds.contains(&pool.kind());
-    let has_current = pools.iter().any(is_current);
-    pools.retain(|pool| !has_current || is_current(pool));
+    of_first_pool(product, pools, &related)
+}
+
+/// Whether an object is in this namespace, or names none.
+fn may_be_in(object: &Manifest, namespace: &str) -> bool {
+    object.namespace().is_empty() || object.namespace() == namespace
+}
+
+/// The first namespace that a pool names. Fails if pools in other namespaces make that choice doubtful.
+///
+/// `related` has the product's other objects, such as advertisements.
+fn of_first_pool(
+    product: &Product,
+    mut pools: Vec<&Manifest>,
+    related: &[&Manifest],
+) -> Result<Option<String>> {
+    // Beside custom resources, pools in an older format such as MetalLB's ConfigMap are usually leftovers.
+    let has_current_format = |pool: &&Manifest| product.kinds.contains(&pool.kind());
+    let uses_current_format = pools.iter().any(has_current_format);
+    if uses_current_format {
+        pools.retain(has_current_format);
+    }
     let mut named = pools
         .into_iter()
         .map(Manifest::namespace)
@@ -65,7 +81,8 @@ pub(super) fn of_files(
         return Ok(None);
     };
     let other_namespaces: BTreeSet<&str> = named.filter(|namespace| *namespace != first).collect();
-    let with_related_objects: BTreeSet<&str> = others.into_iter().map(Manifest::namespace).collect();
+    let with_related_objects: BTreeSet<&str> = related.iter().copied().map(Manifest::namespace).collect();
+    // Counts the signs that the product is installed in a namespace.
     let likelihood = |namespace: &str| {
         let hints = [
             with_related_objects.contains(namespace),
@@ -74,10 +91,15 @@ pub(super) fn of_files(
         ];
         hints.into_iter().filter(|applies| *applies).count()
     };
-    ensure!(
+    let is_ambiguous = if uses_current_format {
         other_namespaces
             .iter()
-            .all(|other| has_current && likelihood(other) <= likelihood(first)),
+            .any(|other| likelihood(other) > likelihood(first))
+    } else {
+        !other_namespaces.is_empty()
+    };
+    ensure!(
+        !is_ambiguous,
         "{}'s pools are in several namespaces: {first}, {}. Pass the one to convert with -n",
         product.title,
         list(other_namespaces.iter().take(9)),
@@ -87,9 +109,7 @@ pub(super) fn of_files(
 
 /// Removes and reports the objects that the product does not read. One without a namespace stays.
 pub(super) fn drop_others(product: &Product, objects: &mut Vec<Manifest>, namespace: &str) -> Vec<Finding> {
-    let is_foreign = |object: &mut Manifest| {
-        (product.is_namespaced)(object) && !["", namespace].contains(&object.namespace())
-    };
+    let is_foreign = |object: &mut Manifest| (product.is_namespaced)(object) && !may_be_in(object, namespace);
     let report = |object: Manifest| {
         let title = product.title;
         let other = object.namespace();

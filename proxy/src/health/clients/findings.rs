@@ -36,7 +36,7 @@ impl<'a> Published<'a> {
         }
     }
 
-    /// The finding that was published, unless no probe had confirmed it.
+    /// The published finding, if a probe has confirmed it.
     pub(crate) fn finding(self) -> Option<Finding> {
         let client_obstacle = self.clients.and_then(|report| report.obstacle);
         let obstacle = self.general.or(client_obstacle)?;
@@ -84,8 +84,9 @@ pub(crate) fn describe(uid: &str, finding: Option<&Finding>, served: Option<Subj
         report.served = Some(ServedClient::new(subject.client, server, is_udp));
     }
     if let Some(finding) = finding {
-        // The peers send probes from the example client's address, which should stop once that client is idle. A
-        // fallback of the whole Service depends on this entry, however, so then it stays.
+        // Publish the example client while it is active, because the peers send probes from its address. An idle
+        // client stays published if the obstacle blocks all clients, because the Service's fallback depends on this
+        // entry.
         if !finding.is_idle || finding.extent == Some(Extent::All) {
             let Fault { step, cause } = finding.fault;
             let (server, is_udp) = finding.subject.frontend.published();

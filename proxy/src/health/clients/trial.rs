@@ -113,7 +113,8 @@ impl<P: Copy> Trial<P> {
     pub(super) fn poll(&mut self, now: Duration, results: &Results) -> Progress {
         let has_returned = |id| results.contains(&(id, Returned));
         if self.probe_ids().all(has_returned) {
-            // On a slow link, the last probe may have arrived this instant, so the endpoint gets another tick to reply.
+            // Probes that took two ticks or more are on a slow link, and the last one may have only just arrived.
+            // Wait for one more poll then, so that the endpoint has time to reply.
             let is_late = now >= self.started + TICK * 2;
             let awaits_reply = is_late && !self.had_returned;
             self.had_returned = true;

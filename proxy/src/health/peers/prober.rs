@@ -7,9 +7,11 @@
 //! Every packet is a UDP datagram with one byte: a [`Permit`] for a probe, or a [`Heartbeat`]. The peer's nftables
 //! rules answer by sending it back.
 //!
-//! A probe asks whether the peer's rules still have that *permit*, an expiring permission to steer. A heartbeat tells
-//! rules, including this node's own, that this proxy runs. Rules that hear none from their own proxy are on *standby*,
-//! and only then answer the peers' heartbeats, so that new flows avoid their node.
+//! - A probe asks whether the peer's rules still have that *permit*, an expiring permission to steer.
+//! - A heartbeat says that this proxy runs. It goes to this node's own rules and to the peers' rules.
+//!
+//! Heartbeats normally get no answer. If n2's proxy stops, n2's rules miss its heartbeats and go on *standby*. They
+//! then send n1's heartbeats back, which tells n1 to steer new flows to other nodes.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -99,6 +101,7 @@ fn run(
         for session in sessions.values_mut() {
             session.send(due_heartbeats.get(&session.source).copied());
         }
+        // A peer is in doubt if it has missed a probe, but does not count as dead yet. Rounds are then shorter.
         let is_any_in_doubt = sessions.values().any(|session| session.liveness.is_in_doubt());
         let reply_timeout = round_length(interval, is_any_in_doubt);
         sleep(reply_timeout);
@@ -180,7 +183,8 @@ impl Heartbeats {
         }
         self.due = now + heartbeat_interval(self.interval);
         let mut heartbeats = targets.heartbeats.clone();
-        if now > targets.at + TARGETS_TIMEOUT {
+        let main_thread_hangs = now > targets.at + TARGETS_TIMEOUT;
+        if main_thread_hangs {
             for heartbeat in heartbeats.values_mut() {
                 *heartbeat = Heartbeat::Standby;
             }

@@ -96,7 +96,8 @@ impl Decider<'_> {
         let status = &self.service.status;
         // The controller sets the condition to False and removes the `allocated-from-pool` annotation when a
         // Service loses its address. Only such a Service waits here, and only if it requests no pool.
-        if requirements.pool.is_some() || status.says_assigned() || status.allocated_from.is_some() {
+        let has_lost_address = !status.says_assigned() && status.allocated_from.is_none();
+        if !has_lost_address || requirements.pool.is_some() {
             return None;
         }
         let wanted = requirements.of_wanted_families(self.address_record.iter().copied());
@@ -154,6 +155,7 @@ impl Decider<'_> {
         else {
             return Some(recorded);
         };
+        // The namespace's quota is used up in this pool, so also wait for the pool to have room.
         let families = match recorded.len() {
             1 => FamilyNeed::One(Family::of(*first)),
             _ => FamilyNeed::Both,
@@ -186,7 +188,8 @@ impl Decider<'_> {
         if is_enough(&granted, requirements) {
             return Ok(Some((granted, needs)));
         }
-        // The Service requires both families, and the pool of its external IP cannot supply the second.
+        // The Service requires both families, and the pool of its external IP cannot supply the second. Refuse it
+        // with a message that names only that pool as exhausted.
         let order = PoolOrder {
             first: granted.values().cloned().collect(),
             then_open: false,

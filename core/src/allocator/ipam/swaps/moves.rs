@@ -78,6 +78,7 @@ impl Ipam {
         {
             return None;
         }
+        // An address displaces a different one of the same family.
         let has_two_of_one_family = targets.iter().any(|target| displaces(&targets, *target));
         if has_two_of_one_family || !targets.iter().all(|target| pool_addresses.can_allocate(*target)) {
             return None;
@@ -97,7 +98,8 @@ impl Ipam {
         if blockers.is_empty() && !lacks_only_quota {
             return None;
         }
-        let is_exempt = targets.len() == reserved.len() && requirements.need.is_met_by(&families(&reserved));
+        let uses_only_reserved =
+            targets.len() == reserved.len() && requirements.need.is_met_by(&families(&reserved));
         Some(Move {
             pool: pool.clone(),
             leaves: held
@@ -108,7 +110,7 @@ impl Ipam {
             targets,
             is_chosen,
             blockers,
-            needs_quota: !is_exempt,
+            needs_quota: !uses_only_reserved,
         })
     }
 
@@ -123,7 +125,8 @@ impl Ipam {
         let is_rival = |other: &ServiceKey| {
             conflicts(other) && state.is_none_or(|state| !state.is_reserved_for_others(other))
         };
-        let requesters = self.pending.first(&Need::Address(address), u128::MAX);
+        let no_limit = u128::MAX;
+        let requesters = self.pending.first(&Need::Address(address), no_limit);
         if requesters.iter().any(is_rival) {
             return None;
         }
@@ -134,26 +137,29 @@ impl Ipam {
 
     /// Whether two Services may share an address of this pool.
     pub(super) fn may_share(&self, entry: &ServiceEntry, other: &ServiceKey, pool: &PoolName) -> bool {
-        let fits = |theirs: &ServiceEntry| entry.decision.terms.may_share(&theirs.decision.terms).is_ok();
-        let pool_addresses = self.table.layout().pool_addresses(pool);
+        let Some(pool_addresses) = self.table.layout().pool_addresses(pool) else {
+            return false;
+        };
         let namespace = entry.service.key.namespace();
-        pool_addresses.is_some_and(|pool_addresses| {
-            pool_addresses
-                .sharing
-                .may_meet(namespace, other.namespace())
-                .is_ok()
-        }) && self.services.get(other).is_some_and(fits)
+        let pool_allows_namespaces = pool_addresses
+            .sharing
+            .may_meet(namespace, other.namespace())
+            .is_ok();
+        // The terms are a Service's sharing key, ports, traffic policy and pod selector.
+        let has_compatible_terms =
+            |theirs: &ServiceEntry| entry.decision.terms.may_share(&theirs.decision.terms).is_ok();
+        pool_allows_namespaces && self.services.get(other).is_some_and(has_compatible_terms)
     }
 
     /// Whether anything besides its holders keeps a Service from an address.
     fn has_other_obstacle(&self, key: &ServiceKey, address: IpAddr) -> bool {
         let table = &self.table;
-        let is_in_status = table.in_status().contains(address);
+        let is_in_any_service_status = table.in_status().contains(address);
         let is_unavailable = match table.get(address) {
-            None => is_in_status,
+            None => is_in_any_service_status,
             Some(state) if state.is_reserved_for_others(key) || state.is_in_use_elsewhere() => true,
             Some(state) if state.is_idle_reservation() => {
-                is_in_status || reservation_pool(table, address).is_err()
+                is_in_any_service_status || reservation_pool(table, address).is_err()
             }
             // Without holders, the address is being released or in quarantine.
             Some(state) => state.holders.is_empty(),

@@ -33,14 +33,15 @@ pub(crate) trait ReleaseGate {
     fn may_end_release(&mut self, cx: &mut Context<'_>, key: &ServiceKey, address: IpAddr) -> bool;
 }
 
-/// The next call for a claim that lists only former holders. Removes all but the `staying` ones, which have not
-/// released the address or been cleaned up yet. The last holder remains as `lastHolder` during its cleanup.
+/// The next call for a claim whose listed Services have all lost the address. `staying` has the Services that must
+/// remain listed, because they still use the address or await cleanup. The others are removed.
 pub(super) fn remove_holders(
     cx: &mut Context<'_>,
     claim: &Claim,
     staying: &[Holder],
     gate: &mut impl ReleaseGate,
 ) -> Option<Call> {
+    // A sole holder need not wait for its cleanup, because the claim keeps naming it as `lastHolder`.
     if let [last] = claim.spec.holders.as_slice() {
         let may_begin = gate.may_begin_release(cx, &last.service, claim.spec.address);
         return may_begin.then(|| begin_release(claim, cx.now.wall));

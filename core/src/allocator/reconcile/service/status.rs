@@ -63,6 +63,8 @@ impl ServiceView<'_> {
         let must_write = progress.must_write || finalizer != FinalizerEdit::Keep;
         let service = &self.entry.service;
         let is_foreign = service.request.eligibility == Eligibility::ForeignClass;
+        // A forced patch needs a body even if there is no status to write. A Service of another load balancer class
+        // is left alone in that case.
         let desired = match self.desired_status(progress) {
             Some(desired) => desired,
             None if must_write && !is_foreign => DesiredStatus::cleaned_up(),
@@ -91,12 +93,13 @@ impl ServiceView<'_> {
             let Some(state) = self.ipam.table().get(*address) else {
                 return false;
             };
-            let is_named = state.claim.as_ref().is_some_and(|claim| {
+            let lists_service = state.claim.as_ref().is_some_and(|claim| {
                 let mut holders = claim.spec.holders.iter();
                 claim.spec.state == Some(ClaimState::Held)
                     && holders.any(|holder| holder.service == service.key && holder.uid == service.uid)
             });
-            if !is_named || self.claims.is_uncertain(*address) {
+            // A claim is uncertain while our call for it is in flight, or its outcome is unknown.
+            if !lists_service || self.claims.is_uncertain(*address) {
                 return false;
             }
             // An earlier write that releases the claim may still be on its way. Before the address first enters
@@ -180,7 +183,8 @@ impl ServiceView<'_> {
         }
         // An ingress that we did not write stays until there is an address to replace it.
         let has_foreign_ingress = !owns_ingress && !service.status.ingress.is_empty();
-        // The annotation names the pool that a restored Service waits for, and marks the finalizer as ours.
+        // The annotation is still needed in two cases. For a Service restored from a backup, it names the pool to
+        // wait for. While an address is being released, it proves that the finalizer is ours.
         let keeps_annotation = self.entry.decision.awaits_pool_until.is_some()
             || finalizer::must_stay(self.ipam, self.claims, service);
         Some(DesiredStatus {
@@ -210,8 +214,8 @@ impl ServiceView<'_> {
         }
     }
 
-    /// The status of a Service that we no longer serve. The condition and annotation are removed last,
-    /// together with the finalizer, because they identify it as ours.
+    /// The status of a Service that we no longer serve. The finalizer stays until its addresses are released. The
+    /// condition and annotation stay equally long, because they prove that FerroLB added the finalizer.
     fn final_status(&self, service: &Service, ingress: Option<Vec<IpAddr>>) -> DesiredStatus {
         let mut status = DesiredStatus {
             ingress,
@@ -311,6 +315,7 @@ impl DesiredStatus {
             uid: service.uid.clone(),
             resource_version: service.resource_version.clone(),
             ingress: self.ingress,
+            // `begin` keeps the transition time of `before` if the status is the same, and otherwise uses `now`.
             condition: self.condition.map(|condition| condition.begin(before, now)),
             allocated_from: self.allocated_from,
             finalizer,

@@ -48,9 +48,10 @@ impl<'a> Inputs<'a> {
     /// Looks up an object, preferably in `namespace`. Files often omit the namespace, so an empty one matches any.
     pub(super) fn object(&self, kind: &str, name: &str, namespace: &str) -> Option<&'a Manifest> {
         let named = self.objects.get(&(kind, name))?.iter().copied();
-        let fitting =
+        let mut fitting =
             named.filter(|object| namespace.is_empty() || ["", namespace].contains(&object.namespace()));
-        fitting.min_by_key(|object| object.namespace() != namespace)
+        let exact = fitting.clone().find(|object| object.namespace() == namespace);
+        exact.or_else(|| fitting.next())
     }
 
     /// The documents of the file with this path, or of the only one whose path differs just in its first directories.
@@ -82,6 +83,7 @@ pub(super) fn data(object: &Manifest, key: &str) -> Option<String> {
     };
     if let Some(value) = field(plain_field) {
         let text = value.as_str()?;
+        // SOPS marks encrypted values with this prefix.
         let is_encrypted = text.starts_with("ENC[");
         return if is_encrypted { None } else { Some(text.to_owned()) };
     }

@@ -94,6 +94,7 @@ impl Installed<'_> {
 
     /// Handles a DHCP broadcast that another component has received.
     pub(in super::super) fn handle_dhcp(&mut self, frame: &[u8]) -> Result<(), Stop> {
+        // The responder needs the pools' current addresses, to detect a DHCP lease of one of them.
         self.responder
             .set_pooled(Arc::clone(&self.pool_addresses.borrow()));
         let handled = self.responder.handle_frame(frame, PacketType::Broadcast);
@@ -155,16 +156,19 @@ impl Installed<'_> {
                     .reports
                     .report(self.now(), &self.interface, claim, is_handover);
                 if should_probe {
+                    // Ask the other host by unicast whether it answers for the VIP.
                     let probe = self.responder.question(claim);
                     self.send(&probe)?;
                 }
             }
+            // A DHCP client has accepted a VIP or another pool address.
             Handled::Leased { lease, is_vip } => {
                 self.observations
                     .merge(|unread| unread.add_leased(lease.address.into()));
                 self.reports
                     .report_lease(self.now(), &self.interface, lease, is_vip);
             }
+            // Another host uses a VIP that this node is probing, or is probing for it too.
             Handled::Answered(claim) => self.reports.report_answer(&self.interface, claim),
             Handled::Dropped(reason) => {
                 tracing::trace!(

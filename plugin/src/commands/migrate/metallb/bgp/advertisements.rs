@@ -25,7 +25,9 @@ pub(super) fn convert(entries: &Entries<'_>, index: &PoolIndex<'_>, config: &mut
     let aliases = aliases(&entries.communities, &mut config.findings);
     let has_older_pools = (0..config.pools.len()).any(|position| index.labels(position).is_none());
     let mut routed = Routed::new();
+    // The label keys that any selector uses. The converted pools keep only these labels.
     let mut label_keys = BTreeSet::<String>::new();
+    // `own_pool` is the pool that contains the advertisement, in the older formats.
     for (entry, own_pool) in &entries.advertisements {
         let Some(spec) = entry.parse::<AdvertisementSpec>(&mut config.findings) else {
             // An unreadable advertisement may select any pool. Count all as routed, so that none is reported as
@@ -47,8 +49,8 @@ pub(super) fn convert(entries: &Entries<'_>, index: &PoolIndex<'_>, config: &mut
         for position in &covered {
             *routed.entry(*position).or_default() |= has_peer;
         }
-        // After the conversion all pools are of one kind, so a selector or an empty selection could also match the
-        // older pools, which it does not in MetalLB. Name the selected pools instead.
+        // MetalLB's selectors skip pools of the older formats. After the conversion, the same selectors could match
+        // those pools, so list the selected pools by name instead.
         if has_older_pools {
             let pools = covered.iter().filter_map(|position| config.pools.get(*position));
             selection.names = pools.map(|pool| pool.name.clone()).collect();
