@@ -63,6 +63,7 @@ impl Rollouts {
         let (sink, mut updates) = mpsc::channel(8);
         let watch = |kind: &ApiResource| {
             let api = Api::namespaced_with(client.clone(), &namespace, kind);
+            // The guard belongs to a throwaway `Readiness`, so these watches never keep the controller unready.
             Watch::new(api, Readiness::new().guard("list"), &WatchMetrics::default())
                 .labels("app.kubernetes.io/name=ferrolb")
                 .optional()

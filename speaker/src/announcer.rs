@@ -194,6 +194,7 @@ impl Announcer {
                 () = latest::changed(&mut self.shared.plan) => {}
                 () = latest::changed(&mut self.shared.interfaces) => {}
                 Some(ended) = tasks.join_next_with_id() => match ended {
+                    // Forget the task that ended, so that its interface can get a new one.
                     Ok((id, index)) => running.retain(|key, task| *key != index || *task != id),
                     Err(error) => match error.try_into_panic() {
                         Ok(panic) => std::panic::resume_unwind(panic),

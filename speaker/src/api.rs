@@ -225,6 +225,8 @@ impl ApiLoop {
                 Some(event) = self.events.recv() => self.handle_event(event),
                 () = self.bgp.changed() => self.publish_soon(),
                 mut reports = self.ports.reports.take() => {
+                    // The election knows nothing of BGP. Drop its reports about BGP next hops, which have no claim,
+                    // and adjust its diagnoses of the VIPs that also use BGP.
                     self.bgp.filter_reports(&mut reports);
                     self.writer.report(reports);
                 }
@@ -257,6 +259,7 @@ impl ApiLoop {
         tokio::spawn(follow(pools, |pool| pool_view(&pool), ApiEvent::Pools, sink()));
         let nodes = Watch::<Node>::new(Api::all(self.client.clone()), nodes, &self.watch_metrics);
         let rules = self.node_rules;
+        // The NodeState's publisher needs this Node's UID, which the index does not keep.
         let record_uid = self.node_state.uid_recorder();
         tokio::spawn(follow(
             nodes,
@@ -276,6 +279,7 @@ impl ApiLoop {
         }
         let is_about_pools = matches!(event, ApiEvent::Pools(_));
         let absorbed = self.index.absorb(event);
+        // Tell the writer which status the changed claims now have.
         self.writer.observe(absorbed.claims);
         if !absorbed.has_changed {
             return;
@@ -301,6 +305,7 @@ impl ApiLoop {
                 let guard = self.readiness.guard("list of EndpointSlices");
                 let watch = Watch::<EndpointSlice>::new(
                     Api::all(self.client.clone()),
+                    // The watch gets a second handle on the same guard.
                     guard.again(),
                     &self.watch_metrics,
                 );
@@ -310,6 +315,7 @@ impl ApiLoop {
             }
             (false, Some((task, guard))) => {
                 task.abort();
+                // A stopped watch must not keep the speaker unready.
                 guard.ready();
                 self.slices = None;
                 self.index.forget_slices();
@@ -325,6 +331,8 @@ impl ApiLoop {
         let began = Instant::now();
         let mut cluster = self.index.cluster_state();
         cluster.is_proxy_unhealthy = self.cannot_forward;
+        // Besides updating the sessions, this adapts `cluster` for the election: it removes the BGP-only VIPs, and
+        // adds the floating next hops, which need an owner as a VIP does.
         self.bgp.apply(&mut cluster, self.index.pools());
         let mut pods = self.index.pods(&cluster);
         if self.node_state.checks_addresses() {
@@ -333,6 +341,7 @@ impl ApiLoop {
         self.ports.pods.send_replace(pods.into());
         self.ports.cluster.put(ApiState {
             facts: cluster,
+            // The owner that each claim's status names.
             named_owners: self.index.named_owners(),
         });
         self.unready.set(self.index.unready_services());
@@ -357,8 +366,12 @@ impl ApiLoop {
             self.check_kernel_at = now + KERNEL_INTERVAL;
             self.check_kernel();
         }
+        // Retry the BGP thread if it failed to start.
         self.bgp.tick();
+        // A diagnosis says why a VIP has no layer 2 owner. Rewrite those that BGP's state has changed since.
         self.writer.report(self.bgp.revised_diagnoses());
+        // Update the claims' conditions about BGP. The callback lists the ownerless claims that already have a
+        // speaker's condition, which may be outdated.
         let conditions = self
             .bgp
             .conditions(|is_wanted| self.index.with_speaker_conditions(is_wanted));
@@ -424,6 +437,8 @@ impl ApiLoop {
         let vips = self.index.vips(|claim| !self.bgp.is_bgp_only(claim));
         let nodes = self.index.nodes();
         let links = self.ports.interfaces.borrow().clone().unwrap_or_default();
+        // The NodeState shows three routing facts: default routes through a tunnel or policy routing, which of
+        // several default routes the kernel uses, and the subnets to which replies bypass the router.
         self.kernel.other_default_routes = routing::other_default_routes(&links.usable);
         self.kernel.preferred_default_routes = routing::preferred_default_routes(&links.usable);
         if let Some(node) = nodes.get(self.node_state.node()) {

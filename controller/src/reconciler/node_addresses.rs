@@ -166,6 +166,7 @@ async fn send(executor: Executor, pool: PoolName, patch: Value) {
             error = error.sentence,
             "Failed to record a Node's address in its pool; retrying"
         );
+        // This delays the retry, because `poll` starts no write while one is running.
         sleep(error.wait.unwrap_or(RETRY)).await;
     }
 }

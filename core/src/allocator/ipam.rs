@@ -174,15 +174,15 @@ impl Ipam {
         self.is_synced = true;
         self.is_layout_stale = true;
         let mut missing = BTreeMap::new();
-        // During its grace period, a missing pool's addresses stay allocated. A claim that was restored from a
-        // backup, and whose address is in no Service's status yet, must not start that period: the address would
-        // be published although its pool is missing. Such a claim has a separate wait.
-        let is_waiting =
+        // A missing pool gets a grace period, during which its addresses stay allocated. Two kinds of claim start
+        // no such period. One is an unused reservation. The other was restored from a backup, and its address is in
+        // no Service's status yet: a grace period would publish that address although its pool is missing.
+        let is_unpublished_restore =
             |address| self.restored.contains(address) && !self.table.in_status().contains(address);
         let allocated = self
             .table
             .iter()
-            .filter(|(address, state)| !state.is_idle_reservation() && !is_waiting(*address));
+            .filter(|(address, state)| !state.is_idle_reservation() && !is_unpublished_restore(*address));
         for pool in allocated.filter_map(|(_, state)| state.source_pool()) {
             if !self.pools.contains(pool) {
                 missing.insert(pool.clone(), self.pools.begin_grace(pool, now));
@@ -256,6 +256,7 @@ impl Ipam {
 
     /// Removes a pool. Returns when to call [`Self::expire_pool`], if the pool existed.
     pub(super) fn remove_pool(&mut self, name: &PoolName, now: Time) -> Option<Time> {
+        // Reset the pool to the default, in which it does not follow the LAN's IPv6 prefix.
         self.set_prefix_mode(name, PrefixMode::Written);
         self.advertisements.remove_pool(name);
         let end = self.pools.remove(name, now)?;
@@ -281,6 +282,7 @@ impl Ipam {
         if let Some(entry) = known.filter(|entry| entry.service.uid == service.uid) {
             let has_changed =
                 entry.service.request != service.request || entry.service.status != service.status;
+            // The decision still holds if the new version only publishes the granted addresses.
             let keeps_decision = has_changed && entry.is_unaffected_by_version(&service);
             entry.service = service;
             if keeps_decision {
@@ -289,6 +291,7 @@ impl Ipam {
                 self.requeue(&key);
             }
         } else {
+            // The Service is new, or was recreated under the same name.
             if let Some(replaced) = self.services.insert(key.clone(), ServiceEntry::new(service)) {
                 self.table
                     .set_external_ips(&key, &replaced.hints().external_ips, &[]);
@@ -297,8 +300,8 @@ impl Ipam {
         }
         if before != after {
             self.index_status(&key, &before, &after);
-            // An address in the status protects its holder against a claim that names another Service. That
-            // protection ends when the address leaves the status.
+            // A Service keeps an address while its status lists it, even if the claim names another Service. These
+            // addresses have left the status, so drop the holders that their claims have displaced.
             for address in before.addresses.difference(&after.addresses) {
                 self.drop_displaced(*address);
             }
@@ -376,6 +379,7 @@ impl Ipam {
         self.requeue_matching(|_| true);
         if !self.has_layout {
             self.has_layout = true;
+            // At startup, load the claims' records of addresses that other hosts use, before any is allocated.
             self.restore_conflicts();
         }
         let names: Vec<PoolName> = self.pools.names().cloned().collect();
@@ -397,6 +401,7 @@ impl Ipam {
             let keys = self.table.in_status().services_with(*address);
             self.changes.extend(keys.cloned().map(Change::Service));
         }
+        // Changed addresses may allow one of the joint changes below, so schedule both checks again.
         self.sharing_grace.observe(&dirty.addresses);
         if !dirty.addresses.is_empty() {
             self.swaps.invalidate();
@@ -410,10 +415,12 @@ impl Ipam {
             self.decide_service(key, now);
             return true;
         }
-        // Every Service is decided. What remains are changes that several Services must make together.
+        // Every Service is decided. What remains are changes that several Services must make together. First, apply
+        // new terms to a shared address whose holders have all been edited to match.
         if self.accept_agreed_terms() {
             return true;
         }
+        // Second, let Services that wait only for each other's addresses exchange them.
         if self.start_swaps(now.time) {
             return true;
         }
@@ -433,6 +440,8 @@ impl Ipam {
             return;
         };
         let no_labels = Labels::new();
+        // After an edit that conflicts with the other holders of a shared address, the Service keeps that address
+        // under its previous terms for a grace period. Otherwise this map is empty.
         let previous_terms = self.previous_terms(entry, now.time);
         let inputs = Inputs {
             pools: &self.pools,
@@ -462,6 +471,7 @@ impl Ipam {
         let Some(entry) = self.services.get_mut(&key) else {
             return;
         };
+        // Keep automatic allocation away from the Service's outstanding request and its `spec.externalIPs`.
         let requested = addresses_to_withhold(
             &entry.service,
             Stage::Decided,
@@ -485,6 +495,7 @@ impl Ipam {
 
     /// Makes a Service a holder of exactly the addresses in its decision.
     fn commit(&mut self, key: &ServiceKey, decision: &Decision, previous_terms: &PreviousTerms) {
+        // Once the Service has an address, claims that were restored from a backup stop waiting for it.
         if !decision.addresses.is_empty() {
             self.restored.stop_awaiting(key, &self.table);
         }

@@ -56,6 +56,7 @@ impl Membership {
             self.heartbeats.note_alive(&member.name, Duration::ZERO, now);
         }
         let result = self.dispatch(opened, name, from, handshake, now);
+        // Turn the actions that SWIM and the heartbeat detector have queued into outputs.
         self.flush(now);
         result.map_err(|_| Rejected::Malformed)
     }
@@ -130,6 +131,7 @@ impl Membership {
             }
             Packet::Leave => self.handle_leave(sender, boot, now)?,
             Packet::Superseded { target, known, echo } => {
+                // A peer rejects this boot as outdated. The echo of this boot's ID rules out a replay.
                 if target == self.own && known >= self.boot && echo == self.boot {
                     self.outputs.push_back(Output::Superseded { known });
                 }
@@ -174,6 +176,7 @@ impl Membership {
         if let Some(sender) = sender
             && self.roster.get(sender).is_some()
         {
+            // Answer with a heartbeat, or handle an indirect probe of a third member.
             self.handle_ask(sender, asked, now);
         } else if is_about_us {
             // Reply even though the sender is considered down here. `next: 0` promises no further heartbeat.
@@ -195,7 +198,8 @@ impl Membership {
     fn record_transport(&mut self, packet: &Packet<'_>, sender: SenderId, from: Peer, now: Time) {
         let may_be_broadcast = matches!(packet, Packet::Hello(_) | Packet::Ask(_));
         let feedback = match self.ethernet.note_heard(sender, from, may_be_broadcast, now) {
-            // Only the sender's frames arrive. Ask for more by probing it over Ethernet, which it handles as below.
+            // The sender's Ethernet frames arrive, but its UDP does not. Probe it over Ethernet, which it takes as
+            // a request to keep sending frames: see `requests_frames` below.
             Some(Feedback::SendFrames) => self
                 .opener
                 .latest(sender)

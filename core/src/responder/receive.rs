@@ -81,6 +81,7 @@ impl Responder {
     }
 
     fn receive_ndp(&mut self, frame: &EthernetFrame<'_>) -> Result<Handled, DropReason> {
+        // The address that the sender uses is the source of a solicitation, or the target of an advertisement.
         let (claimed, mac, asked) = match NdpMessage::parse(frame.payload)? {
             NdpMessage::Solicitation(asked) => (asked.source, asked.source_mac, Some(asked)),
             NdpMessage::Advertisement(advert) => (advert.target, advert.target_mac, None),
@@ -143,6 +144,7 @@ impl Responder {
             self.only_askers.insert(vip, by);
             self.asked.insert(vip, by);
         } else if self.only_askers.get(&vip).is_some_and(|first| *first != by) {
+            // `only_askers` has the VIPs with a single requester so far, and this is a second one.
             self.only_askers.remove(&vip);
             self.asked.insert(vip, by);
         }
@@ -150,7 +152,8 @@ impl Responder {
 
     /// Handles another host's use of an address. Returns `None` if there is nothing to report.
     fn detect_conflict(&mut self, claim: ForeignClaim) -> Option<Handled> {
-        // If this node has left the VIP to a competing owner, that owner is evidently still there.
+        // A VIP is watched after this node has left it to a competing owner. This packet shows that the competitor
+        // is still there, so reset the count of unanswered probes.
         if let Some(unanswered) = self.watched.get_mut(&claim.vip) {
             *unanswered = 0;
         }

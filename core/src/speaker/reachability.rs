@@ -118,13 +118,16 @@ impl Reachability {
             self.run_round(now, ownership);
             self.report_routes(now, ownership);
             self.routes.update(now, ownership);
+            // If this node's interfaces list no default route in a family, ask the kernel, which may have one
+            // through a tunnel.
             let unlisted = self.routes.unlisted(ownership.node());
             self.checks.extend(unlisted.map(RouteCheck::DefaultRoute));
         }
         self.peer_verdicts.retain(|_, until| now < *until);
         let own = self.cut_off().map(|link| (ownership.node().clone(), link));
         let all = own.chain(self.peer_verdicts.keys().cloned()).collect();
-        ownership.set_cut_off(now, all, self.routes.confirmed());
+        let missing_default_routes = self.routes.confirmed();
+        ownership.set_cut_off(now, all, missing_default_routes);
     }
 
     /// Adds and removes links after a change of the cluster state or the gateways.
@@ -165,6 +168,8 @@ impl Reachability {
             }
 
             self.checks.extend(link.router_check());
+            // The router has replied, so tell the peers that this link is on the right VLAN. A VIP names the
+            // network.
             if link.split.is_proven() {
                 self.next_route_report.proven.extend(ipv4_vip);
             }
@@ -194,6 +199,7 @@ impl Reachability {
     fn report_routes(&mut self, now: Time, ownership: &Ownership) {
         let report = std::mem::take(&mut self.next_route_report);
         if report != RouteReport::default() {
+            // Record locally, as the peers will, the families in which this node has a default route after all.
             self.routes.note_correction(now, ownership.node(), &report.routed);
             let peers = ownership.peer_interfaces();
             self.route_reports = peers.map(|(peer, _)| (peer.clone(), report.encode())).collect();
@@ -250,6 +256,7 @@ impl Reachability {
         }
         for ReferenceHost { vip, address } in report.reference_hosts {
             if let Some(link) = self.link_of(vip, ownership) {
+                // This host answers the peer, so it is known to be up and can test this node's link.
                 link.note_control(address, networks::peer_link(ownership, from, vip));
             }
         }

@@ -46,6 +46,8 @@ use crate::snapshot::{self, Snapshot, service_condition};
 const PORTS: usize = 10;
 /// The number of advertising nodes that the BGP line names. The table of nodes has all of them.
 const NODES: usize = 8;
+/// The number of rows per table that are shown without `-o wide`.
+const ROWS: usize = 20;
 
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -176,10 +178,10 @@ impl Explanation {
             findings: problems::of_installation(snapshot),
             ..Self::default()
         };
-        let reserved = snapshot.control_plane.addresses();
+        let control_plane_vips = snapshot.control_plane.addresses();
         for (key, service) in services {
             explanation.add_service(snapshot, &placement, key, service);
-            let conflicts = problems::control_plane::of_services(&reserved, [(key, service)]);
+            let conflicts = problems::control_plane::of_services(&control_plane_vips, [(key, service)]);
             explanation.findings.extend(conflicts);
         }
         let addresses: Vec<IpAddr> = match target {
@@ -195,6 +197,8 @@ impl Explanation {
             explanation.add_address(snapshot, &placement, &routing, *address);
         }
         explanation.bgp_sessions = sessions(snapshot, &addresses);
+        // Check `spec.externalIPs` of every Service that FerroLB handles, because another Service may list the
+        // target's address there. Keep only the findings about the target.
         let ours = snapshot
             .services
             .iter()
@@ -204,6 +208,7 @@ impl Explanation {
                 explanation.findings.push(finding);
             }
         }
+        // Also tell the user what could not be read.
         explanation.findings.extend_from_slice(&snapshot.skipped);
         finding::sort(&mut explanation.findings);
         // If FerroLB does not run at all, the other findings are stale or only symptoms.
@@ -220,6 +225,7 @@ impl Explanation {
         key: &ServiceKey,
         service: &Service,
     ) {
+        // Parse the Service's request and annotations as the controller does.
         let projected = snapshot.installation.classes().project(service);
         let request = &projected.request;
         let ports = snapshot::service::ports(service);
@@ -233,11 +239,14 @@ impl Explanation {
         endpoint_nodes.dedup();
 
         let findings = &mut self.findings;
+        // Report an unmet request. If the controller has written no condition, `Forecast` predicts its decision.
         let reported = problems::of_service(key, service, || Forecast::of(snapshot).decision(key));
         findings.extend(reported.or_else(|| unhandled(snapshot, key, service, request)));
         findings.extend(problems::of_annotations(key, service, &projected));
         let traffic = problems::of_traffic(snapshot, key, service, &addresses, Severity::Error);
         findings.extend(traffic);
+        // The datapath mistakes a node that is cut off from the Service's network for an IP filter. Report the
+        // datapath's own diagnosis only in other cases.
         if !problems::networks::explains_datapath_fallback(snapshot, placement, service) {
             findings.extend(problems::datapath::check([(key, service)]));
         }
@@ -297,6 +306,7 @@ impl Explanation {
                 nodes.push(NodeReport::of(snapshot, placement, routing, address, node));
             }
         }
+        // The nodes that serve the address go first.
         nodes.sort_by_key(|node| !node.role.serves());
         let owner = snapshot.owner_details(address);
         findings.extend(problems::networks::of_address(snapshot, placement, address));
@@ -336,11 +346,13 @@ fn describe_state(claim: Option<&AddressClaim>, has_pool: bool) -> String {
     parts.join(". ")
 }
 
+/// The BGP sessions with the routers that should get routes to `addresses`.
 fn sessions(snapshot: &Snapshot, addresses: &[IpAddr]) -> Vec<SessionReport> {
     let exports = addresses
         .iter()
         .flat_map(|address| snapshot.bgp_exports(*address));
     let peers: BTreeSet<_> = exports.map(|(_, peer)| peer.name.as_str()).collect();
+    // If the speakers' BGP configuration is unknown, any session may carry the routes, so list them all.
     let is_unknown = snapshot.is_bgp_unknown() && addresses.iter().any(|address| snapshot.uses_bgp(*address));
     SessionReport::list(snapshot, |peer| is_unknown || peers.contains(peer))
 }
@@ -379,13 +391,12 @@ fn describe_request(service: &Service, request: &ServiceRequest) -> String {
         (AddressRequest::Any, Some(_)) => "Any address".to_owned(),
         (AddressRequest::Any, None) => "Any address from a pool with autoAssign".to_owned(),
     };
-    text.extend(request.pool.iter().map(|pool| format!(" from pool {pool}")));
-    text.extend(
-        request
-            .sharing_key
-            .iter()
-            .map(|key| format!(", with the sharing key {key}")),
-    );
+    if let Some(pool) = &request.pool {
+        text += &format!(" from pool {pool}");
+    }
+    if let Some(key) = &request.sharing_key {
+        text += &format!(", with the sharing key {key}");
+    }
     text
 }
 
@@ -394,15 +405,16 @@ fn describe_path(snapshot: &Snapshot, service: &Service) -> String {
     let addresses = snapshot::ingress(service);
     let has_owner = addresses.iter().any(|address| snapshot.owner(*address).is_some());
     let has_route = addresses.iter().any(|address| snapshot.is_advertised(*address));
+    let is_advertised_externally = || {
+        addresses
+            .iter()
+            .any(|address| snapshot.is_served_without_owner(*address))
+    };
     let entry = match (has_owner, has_route) {
         (true, false) => "the owner",
         (true, true) => "the owner, or the node that the router chooses,",
         (false, true) => "the node that the router chooses",
-        (false, false)
-            if addresses
-                .iter()
-                .any(|address| snapshot.is_served_without_owner(*address)) =>
-        {
+        (false, false) if is_advertised_externally() => {
             return "Unknown, because the pool says that another program advertises the address".to_owned();
         }
         (false, false) => return "None, because FerroLB announces no address of the Service".to_owned(),
@@ -417,11 +429,15 @@ fn describe_path(snapshot: &Snapshot, service: &Service) -> String {
         return by_kube_proxy;
     };
     let steered = format!("FerroLB's datapath steers from {entry} to the pods' nodes, which");
-    let path = match condition.status.as_str() {
-        _ if condition.reason == datapath::MASQUERADED => format!("{steered} masquerade and reply directly"),
-        "True" => return format!("{steered} reply directly"),
-        "Unknown" => "Unknown".to_owned(),
-        _ => by_kube_proxy,
+    let path = if condition.reason == datapath::MASQUERADED {
+        format!("{steered} masquerade and reply directly")
+    } else if condition.status == "True" {
+        // The normal case needs no reason.
+        return format!("{steered} reply directly");
+    } else if condition.status == "Unknown" {
+        "Unknown".to_owned()
+    } else {
+        by_kube_proxy
     };
     format!("{path}. Datapath {}: {}", condition.reason, condition.message)
 }
@@ -510,9 +526,9 @@ impl Report for Explanation {
                     ]
                 })
                 .collect();
-            screen.table(&["NODE", "ROLE", "DETAIL"], &rows, 20);
+            screen.table(&["NODE", "ROLE", "DETAIL"], &rows, ROWS);
         }
-        SessionReport::render(&self.bgp_sessions, screen, 20);
+        SessionReport::render(&self.bgp_sessions, screen, ROWS);
         if let Some(control_plane) = &self.control_plane {
             control_plane.render(screen);
         }

@@ -56,7 +56,7 @@ struct Node {
     state: Vec<&'static str>,
     /// `None` if the speakers' DaemonSet is unknown.
     speaker_ready: Option<bool>,
-    /// The speaker works, but stays unready for a BGP session.
+    /// The speaker announces addresses, but its pod stays unready until a BGP session is established.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     awaits_bgp_session: bool,
     /// The number of addresses that the node owns or advertises.
@@ -82,6 +82,7 @@ impl Status {
         let routing = Routing::of(snapshot);
         let pools = snapshot.pools.iter().map(|(name, pool)| Pool {
             name: name.clone(),
+            // A pool that follows the LAN's IPv6 prefix is shown in its current prefix.
             addresses: pool.to_core().in_prefix(pool.prefix()).spec.addresses,
             auto_assign: pool.spec.auto_assign,
             capacity: pool.status.as_ref().and_then(|status| status.capacity.clone()),
@@ -214,14 +215,17 @@ impl Address {
             .iter()
             .map(|moved| format!("{:.0} {}", moved.at.0, moved.reason));
         let mut row = vec![self.address.to_string(), list(&self.services)];
+        // An address that uses only BGP has no owner, interface or last move.
         row.extend(if self.bgp.as_ref().is_some_and(|route| route.only) {
             ["(BGP)", "-", "-"].map(str::to_owned)
         } else {
             [list(&self.node), list(&self.interfaces), list(last_move)]
         });
-        row.push(match self.bgp.as_ref().map(|route| &route.nodes) {
-            Some(Some(nodes)) => short_list(nodes, NODES),
-            Some(None) => "<unknown>".to_owned(),
+        row.push(match &self.bgp {
+            Some(Route {
+                nodes: Some(nodes), ..
+            }) => short_list(nodes, NODES),
+            Some(Route { nodes: None, .. }) => "<unknown>".to_owned(),
             None => String::new(),
         });
         row

@@ -48,7 +48,8 @@ pub(super) fn objects(name: &str, file: &str) -> Result<(Vec<Object>, Vec<Findin
     };
     let mut positions: Vec<ItemLines> = Vec::new();
     if documents.iter().any(|document| is_list(&document.value.value)) {
-        // If a document is not a mapping, items get the line of their List.
+        // Parse again to get the line of each List item. That fails if any document is not a mapping, and the items
+        // then get the line of their List.
         positions = yaml(file).unwrap_or_default();
     }
     let mut objects = Vec::new();
@@ -110,7 +111,8 @@ fn list_items(mut list: Value) -> Vec<Value> {
     items
 }
 
-/// Attributes a syntax error to a placeholder on its line, or to an unquoted one earlier in its document.
+/// Attributes a syntax error to a template's placeholder, such as `{{ name }}`, on its line, or to an unquoted one
+/// earlier in its document. Returns the line and the message to show.
 pub(super) fn explain(file: &str, error_line: u64, error: String) -> (u64, String) {
     let mut found = None;
     for (number, line) in (1..=error_line).zip(file.lines()) {
@@ -118,11 +120,11 @@ pub(super) fn explain(file: &str, error_line: u64, error: String) -> (u64, Strin
         let is_unquoted = start.starts_with("{%")
             || start.starts_with("{{")
             || [": {{", "- {{"].iter().any(|marker| line.contains(marker));
-        // The error quotes the placeholder, and a part of a password can look like one.
-        let may_quote = number == error_line && !line.contains("password");
+        // The message shows the placeholder. Part of a password can look like one, and must not be printed.
+        let may_show_error_line = number == error_line && !line.contains("password");
         if line.starts_with("---") && number < error_line {
             found = None;
-        } else if !start.starts_with('#') && (is_unquoted || may_quote) {
+        } else if !start.starts_with('#') && (is_unquoted || may_show_error_line) {
             found = Placeholder::find(line)
                 .map(|placeholder| (number, placeholder))
                 .or(found);

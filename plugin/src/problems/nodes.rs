@@ -31,16 +31,16 @@ pub(crate) fn of_node(snapshot: &Snapshot, node: &str) -> Vec<Finding> {
     let Some(report) = snapshot.node_states.current.get(node) else {
         return Vec::from_iter(not_ready(snapshot, node).or_else(|| silent_kubelet(snapshot, node)));
     };
-    // While forwarding is disabled, `PodUnreachable` is only a symptom.
-    let forwards = snapshot
+    let is_forwarding_disabled = snapshot
         .node_states
         .fault(node, FaultReason::ForwardingDisabled)
-        .is_none();
-    let faults = report
-        .faults
-        .iter()
-        .filter(|fault| forwards || fault.reason != FaultReason::PodUnreachable.as_str())
-        .filter(|fault| !super::bgp::is_explained(report, fault));
+        .is_some();
+    let is_redundant = |fault: &Fault| {
+        let is_symptom = is_forwarding_disabled && fault.reason == FaultReason::PodUnreachable.as_str();
+        // The BGP findings already describe each session that is down.
+        is_symptom || super::bgp::is_explained(report, fault)
+    };
+    let faults = report.faults.iter().filter(|fault| !is_redundant(fault));
     let faults = faults.filter_map(|fault| of_fault(snapshot, node, fault));
     silent_kubelet(snapshot, node)
         .into_iter()

@@ -58,12 +58,12 @@ impl Health {
             .filter_map(|lease| Some((lease, Report::from_lease(lease)?)))
             .collect();
         let controllers = leases.iter().filter(|lease| lease.name_any() == CONTROLLER_LEASE);
-        // Missing workloads do not prove that FerroLB is gone, because it can run without the chart. Look for signs
-        // of life: a held controller Lease while that Lease or a proxy's is being renewed. The controller can also
-        // run without a Lease, and then any trace of FerroLB counts.
+        // FerroLB can run without the chart's workloads, so look for other signs of life.
         let may_run = match controllers.max_by_key(|lease| written_at(lease)) {
+            // A controller holds the Lease, and that controller or a proxy still renews its own.
             Some(lease) => is_held(lease) && (is_fresh(&lease) || !proxies.is_empty()),
             None => {
+                // The controller can run without a Lease, so any trace of FerroLB counts.
                 let has_namespace = snapshot.namespaces.contains_key(DEFAULT_NAMESPACE)
                     && !snapshot.terminating.contains(DEFAULT_NAMESPACE);
                 !proxies.is_empty() || !snapshot.node_states.current.is_empty() || has_namespace
@@ -74,6 +74,7 @@ impl Health {
             .claims
             .values()
             .any(|claim| !claim.spec.holders.is_empty());
+        // `skipped` is set if the workloads could not be read, and their absence then proves nothing.
         let lacks_speaker_workload =
             installation.skipped.is_none() && installation.workload("speaker").is_none();
         let may_run_without_chart = may_run && installation.workload("controller").is_none();

@@ -103,8 +103,9 @@ impl Firewall {
         peers: impl Iterator<Item = IpAddr>,
         ids: &mut Ids,
     ) -> Vec<Probe> {
+        let has_other_node = route.other.is_some();
         let Subject { frontend, client } = match filtered_client {
-            Some(subject) if route.other.is_some() => subject,
+            Some(subject) if has_other_node => subject,
             _ => {
                 *self = Self::new();
                 return Vec::new();
@@ -113,6 +114,7 @@ impl Firewall {
         if !self.is_due(now) {
             return Vec::new();
         }
+        // A round needs a peer that sends the probes back.
         let Some(peer) = route.peer else {
             return Vec::new();
         };
@@ -125,6 +127,7 @@ impl Firewall {
             through_peers: ids.next(),
         };
         let arbitrary = dummy_address(Family::of(client));
+        // A probe's source port carries its ID.
         let through_this_node = |source, id| Probe {
             kind: ProbeKind::Masqueraded,
             protocol: Protocol::Udp,

@@ -81,6 +81,7 @@ pub(crate) fn update<'a>(old: &'a Ruleset, new: &'a Ruleset) -> Vec<Command<'a>>
 /// sets that the traffic fills keep their elements.
 pub(crate) fn reload(role: Role, mut chains: BTreeSet<String>, new: &Ruleset) -> Vec<Command<'_>> {
     static EMPTY: Ruleset = Ruleset::EMPTY;
+    // Leave only the obsolete chains in `chains`.
     for chain in new.chains.keys() {
         chains.remove(&chain.to_string());
     }
@@ -95,6 +96,7 @@ pub(crate) fn reload(role: Role, mut chains: BTreeSet<String>, new: &Ruleset) ->
 
 /// Replaces the table itself, for example one whose sets have the types of another version.
 pub(crate) fn recreate(role: Role, new: &Ruleset) -> Vec<Command<'_>> {
+    // Add the table first, because deleting a missing table would fail the transaction.
     let mut commands = vec![Command::AddTable, Command::DeleteTable];
     commands.extend(reload(role, BTreeSet::new(), new));
     commands

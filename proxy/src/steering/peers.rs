@@ -67,7 +67,8 @@ impl PeerState {
 
     /// Whether the peer can get new flows, and its rules rather than its kube-proxy would handle them.
     pub(crate) fn steers_new_flows(self) -> bool {
-        self.priority() > Some(Priority::Expired)
+        self.priority()
+            .is_some_and(|priority| priority > Priority::Expired)
     }
 
     /// The peer's priority for new flows; `None` if it gets none at all.

@@ -72,7 +72,7 @@ impl Policy {
         self.cluster.add_peers(peers);
     }
 
-    /// Holds new connections back until the process exits.
+    /// Begins the shutdown, which holds new connections back until the process exits.
     pub(super) const fn stop(&mut self) {
         self.health.stop();
     }
@@ -126,6 +126,7 @@ impl Policy {
                 Stance::Yield
             };
             stances.insert(*address, stance);
+            // The facts from which the election's view is built, such as this node's address on the VIP's link.
             candidacies.insert(*address, vip.candidacy());
         }
         let is_healthy = has_rules && self.health.is_healthy();

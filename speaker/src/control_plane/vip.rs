@@ -72,6 +72,7 @@ impl Vip {
             .is_some_and(|own| server.refusing.contains(&own));
     }
 
+    /// Finds the VIP's link among the interfaces, and returns the faults that concern the link.
     pub(super) fn set_interfaces(
         &mut self,
         patterns: &[String],
@@ -84,6 +85,7 @@ impl Vip {
     /// Collects the policy's input for this VIP. Only `--take-over` looks for unmapped ports.
     pub(super) fn observe(&mut self, now: Time, args: &Args, announcement: Option<&Announcement>) -> Local {
         let ports = args.ports();
+        // Find the ports with a listener on the VIP but none on the node's address, except the API server's ports.
         self.unmapped = match self.node_address() {
             Some(own) if args.take_over => listeners::only_on(self.address, own),
             _ => BTreeSet::new(),
@@ -112,6 +114,7 @@ impl Vip {
         } else {
             self.legacy_owner_probe = None;
         }
+        // The policy has stopped keeping the connections of the VIP's previous owner.
         if let Some(node) = &handling.abandoned {
             tracing::warn!(
                 event = "previous_owner_gone",

@@ -94,6 +94,8 @@ impl AddressTable {
             .collect();
         self.layout = layout;
         self.sharers.clear();
+        // Count each address in use toward its pool and its namespaces' quotas. The states are moved out meanwhile,
+        // because the loop borrows `self` mutably.
         let states = std::mem::take(&mut self.states);
         for (address, state) in states.iter() {
             self.take_from_free_list(*address);
@@ -107,6 +109,7 @@ impl AddressTable {
             self.index_offer(*address, self.offer_of(*address, state).as_ref(), Adjustment::Add);
         }
         self.states = states;
+        // An address without a state is also taken if it is in a Service's status, or is withheld.
         let known = self.in_status.addresses().chain(self.withheld.addresses());
         let unclaimed: BTreeSet<IpAddr> = known
             .filter(|address| !self.states.contains_key(address))
@@ -148,6 +151,7 @@ impl AddressTable {
     ) {
         let either: SmallSet<IpAddr> = before.iter().chain(after).copied().collect();
         for address in &either {
+            // Statuses rarely affect an allocated address's summary, so compare summaries only where they can.
             let may_matter = self.depends_on_status(*address);
             let summary = may_matter.then(|| self.summary(*address));
             if after.contains(address) {

@@ -104,9 +104,9 @@ impl RevertTracker {
         };
         history.since = history.not_before;
         // Keep naming one of several alternating managers, so that the message is stable.
-        let is_named = history.manager.is_some() && history.reverts > CONTESTED_AFTER;
+        let keeps_manager = history.manager.is_some() && history.reverts > CONTESTED_AFTER;
         if reverted.contains(Fields::INGRESS)
-            && !is_named
+            && !keeps_manager
             && let Some(manager) = manager
         {
             history.manager = Some(manager.to_owned());

@@ -48,6 +48,7 @@ impl Probe {
         self.host
     }
 
+    /// Whether the VIP has interfaces, and the last round on each got no reply.
     pub(crate) fn is_clear(&self, interfaces: &SmallSet<IfIndex>) -> bool {
         !interfaces.is_empty() && interfaces.is_subset(&self.clear)
     }
@@ -86,8 +87,9 @@ impl Probe {
     }
 }
 
-/// Whether a reply is a conflict. One from a node is not, unless the VIP is a Node's own address: a peer may be
-/// probing too, and any node's kernel may answer for the addresses that it forwards.
+/// Whether a reply is a conflict. A reply from outside the cluster always is. A node's reply counts only if the VIP
+/// is a Node's own address, because a peer may be probing too, and any node's kernel may answer for the addresses
+/// that it forwards.
 pub(crate) fn is_conflict(
     vip: IpAddr,
     host: &ConflictingHost,

@@ -78,6 +78,7 @@ impl Vacancy {
         match self.status {
             StatusOwner::NotSeen | StatusOwner::Seen => self.status = StatusOwner::Seen,
             StatusOwner::Cleared => {
+                // The name is back after it was cleared, so its owner is alive. Leave it for ten minutes.
                 let until = now + timers.timing().defended;
                 self.status = StatusOwner::Restored { until };
                 timers.requeue_at(until, vip);

@@ -129,14 +129,14 @@ async fn try_port(snapshot: &Snapshot, target: Target) -> Connection {
 impl Connection {
     /// Summarizes the attempts by the most informative one.
     fn new(target: Target, attempts: &[Attempt]) -> Self {
-        // Prefer a failure to a success, and any other failure to a timeout: ICMP errors are rate limited, so one
-        // of them also explains the timeouts.
+        // ICMP errors are rate limited, so one explicit failure also explains the timeouts.
         let worst = attempts.iter().min_by_key(|attempt| {
-            (
-                !attempt.outcome.is_failure(),
-                attempt.outcome == Outcome::Timeout,
-                attempt.outcome,
-            )
+            let rank = match attempt.outcome {
+                outcome if !outcome.is_failure() => 2,
+                Outcome::Timeout => 1,
+                _ => 0,
+            };
+            (rank, attempt.outcome)
         });
         Self {
             service: target.service,
@@ -189,6 +189,7 @@ fn targets(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Target> {
 
 pub(super) fn render(tried: &Tried, screen: &mut Screen) {
     let mut connections = Vec::from_iter(tried.connections.iter().chain(&tried.udp_ports));
+    // Failures go first.
     connections.sort_by_key(|connection| !connection.result.is_failure());
     if connections.is_empty() {
         screen.line(

@@ -96,6 +96,7 @@ pub(super) fn tolerations(pods: &str, tolerations: &[Value], snapshot: &Snapshot
             .map(|toleration| text(toleration, "/key"))
             .collect();
         let is_role = |key: &&str| key.starts_with("node-role.kubernetes.io/");
+        // A toleration without a key matches every taint.
         let tolerates_all = keys.contains(&"");
         let tolerates_only_roles = keys.contains(&CONTROL_PLANE) && keys.iter().all(is_role);
         if tolerates_all || tolerates_only_roles {
@@ -144,6 +145,7 @@ fn tainted_nodes(tolerations: &[Value], snapshot: &Snapshot) -> Vec<String> {
         .collect()
 }
 
+/// Kubernetes' matching rule, in which an empty key or effect matches any.
 fn tolerates(toleration: &Value, taint: &Taint) -> bool {
     let field = |pointer| text(toleration, pointer);
     ["", &taint.key].contains(&field("/key"))

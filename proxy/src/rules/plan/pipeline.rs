@@ -93,6 +93,7 @@ fn before_conntrack(probe_port: u16) -> Vec<Rule> {
         ],
         // A peer expects the flow on this node, so conntrack must see the packet.
         vec![FROM_PEER, ACCEPT],
+        // A client's packet for a Service port (a frontend): forward it if its flow's node is recorded.
         vec![In(Set::Frontends), goto(Chain::Follow)],
         // A proxy's own notice, for a frontend that this node does not know yet.
         vec![phase(Notice), ProbeFrom(NOTICE_TAG), DROP],
@@ -145,6 +146,7 @@ fn prerouting(forwarding: Forwarding) -> Vec<Rule> {
 fn steer(steering: Steering<'_>) -> Vec<Rule> {
     let mut rules = vec![
         accept_without(ESTABLISHED_PERMIT),
+        // A speaker's test connection to a VIP is left to kube-proxy.
         SKIP_CHECK.into(),
         // Rules that do not hear their own proxy are on standby, and let a peer decide if they can.
         vec![
@@ -153,6 +155,8 @@ fn steer(steering: Steering<'_>) -> Vec<Rule> {
             jump(Chain::Delegate),
         ],
         vec![MidStream, goto(Chain::Segment)],
+        // Look for an existing UDP flow, unless the packet has made its last hop. `onward` matches the TTLs of a
+        // phase and all later ones.
         vec![UDP, NotTtl(Final.onward()), jump(Chain::Datagram)],
     ];
     rules.extend(admit_new_flow(steering));
@@ -163,7 +167,7 @@ fn steer(steering: Steering<'_>) -> Vec<Rule> {
 /// Sorts out the new flows that the Service's source ranges deny, or that kube-proxy should take.
 fn admit_new_flow(steering: Steering<'_>) -> Vec<Rule> {
     let mut rules = vec![
-        // A single lookup can miss while the permit is renewed.
+        // The lookup is repeated on purpose, because a single one can miss while the permit is renewed.
         vec![NotIn(NEW_PERMIT), NotIn(NEW_PERMIT), goto(Chain::Decline)],
         vec![Dispatch(Set::Firewalls)],
     ];
@@ -190,6 +194,7 @@ fn place_new_flow(steering: Steering<'_>) -> Vec<Rule> {
             vec![Dispatch(Set::Affinities)],
             vec![IS_LIVE, goto(Chain::Assign)],
             vec![Selected(own), goto(Chain::Keep)],
+            // The affinity chain selects this placeholder instead of a node to ask for a search.
             vec![Selected(NEEDS_SEARCH), jump(Chain::Search)],
         ]);
     }
@@ -201,8 +206,9 @@ fn place_new_flow(steering: Steering<'_>) -> Vec<Rule> {
     }
     // The entry node has chosen this node, which does have an endpoint.
     rules.push(vec![phase(Direct), In(Set::Hosted), goto(Chain::Keep)]);
-    // These rules are on standby, and have found no peer to delegate to. Without a proxy they cannot learn of a peer's
-    // death, so a local pod is the safest choice. A proxy that has chosen standby still updates them, and omits this.
+    // This rule matches if the proxy has stopped and no peer was found to delegate to. The rules then cannot learn
+    // of a peer's death, so a local pod is the safest choice. A proxy that is on standby by choice still updates
+    // the rules, and so omits this one.
     if steering.standing == Standing::Serving {
         rules.push(vec![
             ENTERS_HERE,
@@ -233,7 +239,8 @@ fn segment(steering: Steering<'_>) -> Vec<Rule> {
         Enter(QuietSearch),
         SEND,
     ]);
-    // A local conntrack entry contradicts the segment, and may be left from an earlier connection.
+    // With `nf_conntrack_tcp_loose`, a segment of an unknown connection counts as new. An invalid one therefore
+    // contradicts a local conntrack entry, which may be left from an earlier connection.
     if host.is_tracking_loose {
         rules.push(vec![OutOfWindow, goto(Chain::Search)]);
     }
@@ -326,6 +333,7 @@ fn search(steering: Steering<'_>, search_all_nodes: Chain) -> Vec<Rule> {
         // Rules on standby may not know all tracking nodes.
         vec![NotHeard(steering.host.address), jump(search_all_nodes)],
     ];
+    // A packet that meets one of these conditions goes on in a quiet search, or is dropped on the last node.
     for condition in quiet_search_conditions(steering) {
         rules.push([&condition[..], &[IS_LIVE, Enter(QuietSearch), SEND]].concat());
         rules.push([condition, vec![DROP]].concat());

@@ -54,6 +54,7 @@ pub(super) struct Startup {
 impl Startup {
     pub(super) async fn run(mut self) {
         let deadline = Instant::now() + TIMEOUT;
+        // Wait for the list of BGP peers. After a timeout the list is empty, and the speaker becomes ready.
         let _late = timeout_at(deadline, latest::changed(&mut self.snapshot)).await;
         let peers: BTreeSet<String> = self.snapshot.borrow().targets.keys().cloned().collect();
         if !peers.is_empty() {
@@ -164,7 +165,11 @@ impl Startup {
 fn works_elsewhere(peer: &str, others: &[BgpSession]) -> bool {
     let is_shared = others.iter().any(|session| session.peer == peer);
     let mut established = others.iter().filter(|session| session.is_established());
-    established.any(|session| session.peer == peer || !is_shared)
+    if is_shared {
+        established.any(|session| session.peer == peer)
+    } else {
+        established.next().is_some()
+    }
 }
 
 #[cfg(test)]

@@ -53,6 +53,7 @@ pub(super) fn apply(source: &Source, config: &mut Config, selectors: &[Selector]
     let mut names = Definitions::default();
     for object in source.objects.iter().filter(|object| object.is(GROUP, POLICY)) {
         let origin = object.describe();
+        // Fails if two policies have the same name.
         names.add(object.name(), &origin, "it")?;
         let Some((services, layer2)) = read(object, &mut config.findings)? else {
             continue;
@@ -111,6 +112,7 @@ fn read(object: &Manifest, findings: &mut Vec<Finding>) -> Result<Option<(LabelS
             vec![spec.node_selector]
         },
         preferred_nodes: Vec::new(),
+        // An empty list means all interfaces in Cilium, which FerroLB writes as `*`.
         interfaces: or_all(interfaces::convert(object, &spec.interfaces, findings)),
     };
     Ok(Some((spec.service_selector, Rc::new(layer2))))
@@ -159,6 +161,7 @@ impl<'a> Pools<'a> {
             let Some(pool) = self.selectors.get(position) else {
                 continue;
             };
+            // `None` means that the policy selects some of the pool's Services, depending on their labels.
             let verdict = selectors::selects_pool_services(policy, pool);
             let selects_none = verdict == Some(false);
             let selects_all = verdict == Some(true);

@@ -39,6 +39,7 @@ impl Pins {
         snapshot: &mut Snapshot,
         addresses: Vec<IpAddr>,
     ) -> Result<Self> {
+        // A missing permission does not stop the cut-over. It is stored, and becomes a warning.
         match pin(client, snapshot, &addresses).await {
             Err(error) if !is_forbidden(&error) => Err(error),
             nodes => Ok(Self { addresses, nodes }),
@@ -51,9 +52,12 @@ impl Pins {
     pub(super) fn have_settled(&self, now: &Snapshot) -> bool {
         let placement = Placement::planned(now);
         self.nodes.iter().flatten().all(|(address, node)| {
-            now.owner(*address) == Some(node)
-                || !placement.preference(*address, node).is_requested
-                || placement.obstacle(*address, node).is_some()
+            if now.owner(*address) == Some(node) {
+                return true;
+            }
+            let is_pinned = placement.preference(*address, node).is_requested;
+            let may_still_move = is_pinned && placement.obstacle(*address, node).is_none();
+            !may_still_move
         })
     }
 
@@ -79,6 +83,7 @@ impl Pins {
     }
 }
 
+/// Pins the addresses that the user has not pinned. Returns MetalLB's node for each address, where known.
 async fn pin(
     client: &Client,
     snapshot: &mut Snapshot,
@@ -123,6 +128,7 @@ fn is_pinned_by_cut_over(claim: &AddressClaim) -> bool {
     })
 }
 
+/// Pins each address to its node, or removes its pin if the node is `None`.
 async fn annotate(client: &Client, pins: impl Iterator<Item = (IpAddr, Option<&str>)>) -> Result<()> {
     let claims = client.api::<AddressClaim>();
     let params = PatchParams::apply(FIELD_MANAGER);

@@ -81,7 +81,7 @@ impl Agents {
         };
         let mut seen = BTreeSet::new();
         for agent in all {
-            // Each node has a copy of a static pod.
+            // Each node has a copy of a static pod, so only the first Pod with the same settings counts.
             if seen.insert(agent.environment.clone()) || agent.origin.kind() != "Pod" {
                 agents.add(&agent, &source.snapshot, findings);
             }
@@ -127,6 +127,7 @@ impl Agents {
             .get("vip_servicesinterface")
             .or(agent.get("vip_interface"))
             .unwrap_or_default();
+        // Report an interface name that is still a template's placeholder.
         findings.extend(fields::placeholder(agent.origin, &name.into()));
         self.interfaces.extend(interface(name));
         let class = agent.get("lb_class_name").unwrap_or(DEFAULT_CLASS);
@@ -171,25 +172,30 @@ impl Agents {
 
 impl Replacement {
     fn of(agents: &[Agent<'_>], snapshot: &Snapshot) -> Self {
-        let needs_token = |node: &Node| {
+        let for_node = |node: &Node| {
             let info = node.status.as_ref()?.node_info.as_ref()?;
             let is_rancher = ["+k3s", "+rke2"]
                 .iter()
                 .any(|suffix| info.kubelet_version.contains(suffix));
-            Some(is_rancher || info.os_image.starts_with("Talos"))
+            if is_rancher || info.os_image.starts_with("Talos") {
+                Some(Self::DaemonSet)
+            } else {
+                Some(Self::StaticPod)
+            }
         };
         let has_static_pod = agents.iter().any(|agent| agent.origin.kind() == "Pod");
-        match (has_static_pod, snapshot.nodes.values().find_map(needs_token)) {
-            (_, Some(true)) => Self::DaemonSet,
-            (true, _) | (false, Some(false)) => Self::StaticPod,
-            (false, None) => Self::Unknown,
+        // The first Node that reports its system stands for the cluster.
+        match snapshot.nodes.values().find_map(for_node) {
+            Some(replacement) => replacement,
+            None if has_static_pod => Self::StaticPod,
+            None => Self::Unknown,
         }
     }
 }
 
 impl<'a> Agent<'a> {
     fn of_object(origin: &'a Manifest) -> Option<Self> {
-        // The pods of a workload repeat its settings.
+        // A static pod has no owner, or only its Node. Any other Pod repeats the settings of its workload.
         let is_static = || {
             items(&origin.value, "/metadata/ownerReferences")
                 .iter()
@@ -281,6 +287,7 @@ impl<'a> Agent<'a> {
         command
     }
 
+    /// Whether some settings come from a source that is not read, such as a ConfigMap or a file.
     fn has_indirect_settings(&self) -> bool {
         let variables = items(self.container, "/env").iter();
         let of_container = variables

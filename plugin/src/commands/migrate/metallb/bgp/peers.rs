@@ -87,6 +87,7 @@ pub(super) fn convert(
         let password = password(entry, spec, &mut entry_findings);
         let mut fields = context.fields(entry, spec, password.is_some(), &mut entry_findings);
         let has_valid_profile = context.add_bfd(entry, spec, &mut fields, &mut entry_findings);
+        // `finish` moves the peer's findings to `findings`, and returns the BGPPeer unless one is an error.
         let converted = entry.finish(fields, entry_findings, findings);
         if has_valid_profile && let Some(peer) = converted {
             config.bgp.peers.push(peer);
@@ -96,6 +97,7 @@ pub(super) fn convert(
 }
 
 impl Context<'_> {
+    /// The MetalLB version whose defaults apply. An entry is a custom resource, or part of the legacy ConfigMap.
     fn version_of(&self, entry: &Entry<'_>) -> Option<Version> {
         if entry.is_resource() {
             self.version
@@ -104,7 +106,7 @@ impl Context<'_> {
         }
     }
 
-    /// The spec of FerroLB's BGPPeer, apart from BFD. `found` collects the findings about this peer.
+    /// The spec of FerroLB's BGPPeer, apart from BFD. `entry_findings` collects the findings about this peer.
     fn fields(
         &self,
         entry: &Entry<'_>,
@@ -323,6 +325,7 @@ fn password(entry: &Entry<'_>, spec: &PeerSpec, entry_findings: &mut Vec<Finding
             .any(|(key, value)| key != "namespace" && is_set(value)),
         other => is_set(other),
     };
+    // The arguments of a `kubectl get` that prints the password. There are none for the legacy ConfigMap.
     let arguments = match (is_set(&spec.password), has_secret) {
         (false, false) => return None,
         (true, false) => entry
