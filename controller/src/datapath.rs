@@ -85,6 +85,8 @@ impl DatapathReporter {
         let client = || self.client.clone();
         let guard = || Readiness::new().guard("list");
         let metrics = WatchMetrics::default();
+        // `follow` reduces each watched object with the given function, and sends the result to `sink` as an
+        // `Update`.
         if self.is_enabled {
             let claims = Watch::new(Api::all(client()), guard(), &metrics);
             tokio::spawn(follow(

@@ -128,7 +128,9 @@ pub(crate) struct AddressCheck {
     rounds: Rounds,
     /// The probes that this node sends, mostly for its peers' checks.
     prober: Prober,
+    /// The VIPs for which this node answers a prober's ARP or NDP requests without owning them.
     stand_ins: StandIns,
+    /// Probes the pods of nodes that have gone silent on the LAN.
     silent_nodes: SilentNodes,
     /// The checks that fail through each peer, with the rounds since the peer last reported them. They do not age while
     /// the peer's speaker is down, so they survive its restart.
@@ -259,6 +261,7 @@ impl AddressCheck {
             Message::Probes { first, probes } => self.prober.start(from, first, probes, &cluster.interfaces),
             Message::Outcomes { first, outcomes } => self.rounds.handle_outcomes(from, first, outcomes),
             Message::StandIn { vip, link, prober } => {
+                // Answer only for a real VIP, and only to a prober whose MAC address belongs to a node.
                 if cluster.claims.contains_key(&vip) && ownership.node_with_mac(prober).is_some() {
                     self.stand_ins.add(now, link, vip, prober);
                 }
@@ -267,6 +270,7 @@ impl AddressCheck {
                 if node == *from {
                     self.record_peer_failures(node, checks);
                 } else if node == *ownership.node() {
+                    // The peer reminds this node of failures that this node reported earlier.
                     self.restore_own_failures(now, checks);
                 }
             }
@@ -352,6 +356,7 @@ impl AddressCheck {
                 }
                 *age += 1;
             }
+            // Remind the peer of its own failures, which it has forgotten if it restarted.
             send(peer, peer, &unrepeated);
             ages.retain(|_, age| *age < REPORT_LIFETIME_ROUNDS);
         }

@@ -103,9 +103,10 @@ impl<B: Backend> Datapath<B> {
         metrics: Metrics,
         now: Duration,
     ) -> Self {
+        let probe_id_seed = now.subsec_micros() as u16;
         Self {
             family,
-            health: Health::new(family, config.grace, now.subsec_micros() as u16),
+            health: Health::new(family, config.grace, probe_id_seed),
             flows: Flows::new(backend.was_steering()),
             config,
             backend,
@@ -127,9 +128,11 @@ impl<B: Backend> Datapath<B> {
         self.node.host()
     }
 
-    /// `None` until the first sync.
+    /// This IP family's part of the Lease. `None` until the first sync.
     pub(crate) fn report(&self) -> Option<(FamilyReport, FamilyDetails)> {
         let (report, mut details) = self.report.get()?;
+        // If the node has lost the address that its Node lists, as after an IPv6 prefix change, it picks a
+        // substitute address. The peers learn that address from the Lease.
         details.node_address = self.node.substitute();
         Some((report, details))
     }
@@ -167,10 +170,14 @@ impl<B: Backend> Datapath<B> {
         let is_serving = self.stage == Stage::Steering
             && self.health.standing() == Standing::Serving
             && self.report.unavailable().is_none();
-        let heartbeat = match (is_serving, cluster.watches_work()) {
-            (true, true) => Heartbeat::Current,
-            (true, false) => Heartbeat::Serving,
-            (false, _) => Heartbeat::Standby,
+        let heartbeat = if !is_serving {
+            Heartbeat::Standby
+        } else if cluster.watches_work() {
+            // This node serves, and its view of the cluster is up to date.
+            Heartbeat::Current
+        } else {
+            // This node serves, but may have missed changes in the cluster.
+            Heartbeat::Serving
         };
         Some((host.address, heartbeat))
     }
@@ -182,16 +189,18 @@ impl<B: Backend> Datapath<B> {
         };
         let members = cluster.members(self.family).into_iter();
         let (own, others): (Vec<_>, Vec<_>) = members.partition(|member| member.address == host.address);
-        let target = |peer: Member<'_>| Target {
-            source: host.address,
-            // A peer without rules refuses probes with an ICMP error. If it had rules before, it is probably booting,
-            // and its Services should not fall back yet. But a peer behind a router or a filter refuses probes
-            // permanently. So its old rules count only if both Leases show that the two nodes were steering on one LAN.
-            had_rules: peer.reports_steering()
-                && own
-                    .iter()
-                    .any(|own| own.reports_steering() && !own.reports_unreachable(peer.name))
-                && host.primary.subnet(peer.address).is_some(),
+        // A peer that has no rules refuses probes with an ICMP error. That can mean two things:
+        // - The peer is booting and will have rules again, so its Services should not fall back yet.
+        // - A router or a filter is in the way, and the refusals are permanent.
+        // `had_rules` marks the first case: the Leases show that both nodes were steering, on one LAN.
+        let target = |peer: Member<'_>| {
+            let was_steering_to_peer =
+                |own: &Member<'_>| own.reports_steering() && !own.reports_unreachable(peer.name);
+            let is_on_lan = host.primary.subnet(peer.address).is_some();
+            Target {
+                source: host.address,
+                had_rules: peer.reports_steering() && own.iter().any(was_steering_to_peer) && is_on_lan,
+            }
         };
         let probed = others
             .into_iter()
@@ -207,6 +216,8 @@ impl<B: Backend> Datapath<B> {
             .health
             .update_standing(now, cluster, fault, &mut self.backend);
         if !cluster.is_listed() {
+            // New rules need the cluster's objects. Until those are listed, keep the previous process's rules in
+            // force.
             self.upkeep.renew_inherited(
                 now,
                 self.flows.has_steered(),
@@ -221,7 +232,9 @@ impl<B: Backend> Datapath<B> {
         if is_check_due {
             needs_sync |= self.check_rules_and_host(cluster, now);
         }
-        self.backend.forget(self.health.take_stale(now));
+        // Delete the conntrack entries of the flows that an obstacle blocks, so that their next packets are steered anew.
+        let blocked_flows = self.health.take_stale(now);
+        self.backend.forget(blocked_flows);
         needs_sync |= self.flows.tick(now, &mut self.backend);
         if !self.has_probe_rules {
             return needs_sync;
@@ -276,6 +289,8 @@ impl<B: Backend> Datapath<B> {
         let mut ports = resolved.ports;
         let endpoints = LocalEndpoints::new(host.address, &ports);
         self.health.choose_probe_destinations(&ports);
+        // The rules search for an unknown flow by passing its packet from peer to peer. If this node is isolated,
+        // turn off the searches whose packets the firewall would only drop.
         self.flows
             .stop_blocked_searches(&mut ports, &peers, decisions.isolated.as_ref());
         // The VIPs that arrive through a BGP router.
@@ -310,6 +325,8 @@ impl<B: Backend> Datapath<B> {
 
     /// Finds out whether this node's firewall or default route also defeats kube-proxy, and logs when that begins.
     fn update_fallback_fault(&mut self) {
+        // A default route through an unsteered interface may lose the replies to clients. The node doubts such a
+        // route until it observes a client's TCP handshake finish over it.
         self.node.observe(self.health.clients().handshakes());
         let reason = self.health.fallback_fault(self.node.doubts_default_route());
         if reason.is_some() && reason != self.fallback_fault && self.stage == Stage::Steering {
@@ -329,16 +346,18 @@ impl<B: Backend> Datapath<B> {
         if !self.node.forwards() {
             return Some(RoutingFault::ForwardingOff);
         }
-        let is_better = |peer: &Member<'_>| {
+        let is_up_with_route = |peer: &Member<'_>| {
             self.peers.get(&peer.address) == Some(&PeerState::Up)
                 && self
                     .node
                     .host()
                     .is_some_and(|host| peer.has_default_route_on_lan_of(host.address))
         };
+        // `Some(false)` means no default route at all. The peers' routes come from their Leases, which are current
+        // only while the watches work.
         let lacks_route = self.node.has_default_route() == Some(false)
             && cluster.watches_work()
-            && cluster.members(self.family).iter().any(is_better);
+            && cluster.members(self.family).iter().any(is_up_with_route);
         lacks_route.then_some(RoutingFault::NoDefaultRoute)
     }
 
@@ -350,7 +369,9 @@ impl<B: Backend> Datapath<B> {
         now: Duration,
     ) -> (Resolved<'c>, Decisions) {
         let Environment { host, members, peers } = environment;
+        // Turn the Services and their endpoints into ports.
         let mut resolved = cluster.resolve(host.address, members, peers);
+        // Find out which nodes cannot exchange steered packets, as with a firewall between them.
         let partition = self
             .health
             .partition(&self.config.node, environment, cluster.watches_work());
@@ -362,7 +383,9 @@ impl<B: Backend> Datapath<B> {
             partition: &partition,
             clients: self.health.clients(),
         };
+        // Choose each Service's step, and store it in its ports.
         let decisions = knowledge.decide(&mut resolved);
+        // Store in each port the nodes that may have conntrack entries of its flows.
         self.flows.set_tracking_nodes(
             now,
             &mut resolved.ports,
@@ -406,13 +429,15 @@ impl<B: Backend> Datapath<B> {
             .upkeep
             .check(now, is_rejected, &mut self.backend, &self.metrics);
         if needs_reload {
+            // kube-proxy may have taken flows while the rules were broken. The next sync cleans up after that.
             self.flows.note_damage();
             self.install_probe_rules();
         }
         // The proxy's own table of blocked clients is reported like the nftables sets.
         let clients = ("clients".to_owned(), self.health.clients().is_full());
         for (set, is_full) in self.backend.overflows().into_iter().chain([clients]) {
-            if self.metrics.set_full(self.family, &set, is_full) {
+            let has_become_full = self.metrics.set_full(self.family, &set, is_full);
+            if has_become_full {
                 warn!(
                     event = "set_full",
                     family, set, "A set of the datapath has no room for further entries"
@@ -449,7 +474,8 @@ impl<B: Backend> Datapath<B> {
         if self.stage == Stage::Warming {
             let peers = &self.peers;
             let ports = cluster.resolve(host.address, members, peers).ports;
-            if self.flows.warm_up(host.address, &ports)
+            let knows_existing_flows = self.flows.warm_up(host.address, &ports);
+            if knows_existing_flows
                 && self.flows.probed().iter().all(|node| peers.contains_key(node))
                 && self.health.has_probed(Environment {
                     host: &host,
@@ -471,12 +497,16 @@ impl<B: Backend> Datapath<B> {
         endpoints: LocalEndpoints,
         decisions: &Decisions,
     ) {
+        // Collect the flows to delete from conntrack: those to removed endpoints, and those that an obstacle
+        // blocks.
         let mut stale = self.health.set_endpoints(endpoints);
         stale.extend(self.health.take_stale(now));
         let applied = Applied {
             steering,
             lowered: decisions.lowered.clone(),
+            // Ports that had fallen back, but are steered for now because kube-proxy would use a dead node's pod.
             taken_back: &decisions.taken_back,
+            // The endpoints of local pods that have exited.
             failing: self.health.clients().failing(),
         };
         self.flows.after_apply(now, applied, stale, &mut self.backend);
@@ -495,7 +525,8 @@ impl<B: Backend> Datapath<B> {
                 return false;
             }
         };
-        let published = self.node.substitute();
+        // The update may pick another substitute address, which a sync must then publish in the Lease.
+        let previous_substitute = self.node.substitute();
         let has_changed = match self.node.update(&self.config, network, cluster, self.family) {
             // The node no longer has the address that its Node lists. The previous process may have published the
             // substitute in its Lease, so wait for the list of Leases before turning the datapath off.
@@ -510,7 +541,7 @@ impl<B: Backend> Datapath<B> {
             Ok(Change::Addresses) => true,
             Ok(Change::None) => false,
         };
-        has_changed || published != self.node.substitute()
+        has_changed || previous_substitute != self.node.substitute()
     }
 
     /// Leaves this IP family to kube-proxy. Returns whether that changed the report.
@@ -519,6 +550,7 @@ impl<B: Backend> Datapath<B> {
         if self.stage == Stage::Steering {
             self.stage = Stage::Warming;
         }
+        // Forget that this node's own link was seen to work.
         self.health.reset_link();
         if self.report.unavailable() == Some(&reason) {
             return false;
@@ -529,9 +561,9 @@ impl<B: Backend> Datapath<B> {
             ?reason,
             "Leaving this IP family to kube-proxy"
         );
-        // Keep the rules if only the address is missing. Some network managers remove it along with the carrier, and
-        // kube-proxy would reset the steered connections when both return.
         if reason == Fallback::NoNodeAddress {
+            // Leave the rules in force until their permits expire. Some network managers remove the address while the
+            // carrier is down. Without the rules, kube-proxy would reset the steered connections when the link returns.
             self.backend.abandon();
         } else if let Err(error) = self.backend.remove() {
             debug!(%error, "Failed to delete the table; its permits will expire");

@@ -184,9 +184,9 @@ pub(crate) enum Statement {
     SourceIn(IpNet),
     DestinationIn(IpNet),
     FromVip,
-    /// The source is in [`Set::Routed`].
+    /// The source is in [`Set::Routed`], the VIPs that only BGP advertises.
     FromRouted,
-    /// The destination is not in [`Set::Checkers`].
+    /// The destination is not in [`Set::Checkers`], the node addresses from which speakers test the VIPs.
     NotToChecker,
     /// A SYN or a reset with the source port and the window of a speaker's address check.
     AddressCheck,
@@ -267,7 +267,7 @@ pub(crate) enum Statement {
     /// Binds the client to the endpoint with this ID.
     Bind(u32, Duration),
     Unbind(u32),
-    /// Scrambles the destination port, or restores it.
+    /// Scrambles the destination port, or restores it. That hides the packet from kube-proxy's IPVS services.
     TogglePort,
     /// Adds the packet's key to a set, or to a map with the selected node. An element that exists keeps its node.
     /// Like every statement that adds an element, it ends the rule if the set is full.

@@ -300,6 +300,7 @@ impl Steering<'_> {
 
     /// Whether a node can get new flows, and its rules rather than its kube-proxy would handle them.
     pub(crate) fn steers_new_flows(&self, node: IpAddr) -> bool {
+        // `None` sorts lowest. `Expired` is a node whose rules leave new flows to kube-proxy.
         self.priority(node) > Some(Priority::Expired)
     }
 
@@ -308,6 +309,8 @@ impl Steering<'_> {
     /// Equally good endpoints on dead nodes are included, so that a node's death does not shift the others' hash
     /// ranges.
     pub(crate) fn usable<'p>(&self, port: &'p ServicePort) -> Vec<&'p Endpoint> {
+        // Tuples compare from the left, and `true` wins. So the best endpoint is first of all on a steering node,
+        // then not failing, and then ready.
         let quality = |endpoint: &Endpoint| (!endpoint.is_failing, endpoint.is_ready);
         let best = port
             .endpoints

@@ -104,6 +104,7 @@ impl Prober {
         }
     }
 
+    /// Builds a probe's SYNs, `per_port` for each of its ports, and its initial outcome.
     fn prepare(&mut self, probe: Probe, link: &Interface) -> Run {
         let source_ip = source_address(link, probe.address);
         let ports = probe
@@ -323,6 +324,7 @@ impl Run {
 
         let is_syn_ack = segment.flags & (SYN | ACK | RST) == SYN | ACK;
         let is_from_other_owner = other_owner.is_some() && other_owner == ownership.node_with_mac(from);
+        // The reply counts for the tested node. Only a reply from another owner leaves the answer `Silent`.
         if !is_from_other_owner {
             if is_syn_ack {
                 *answer = Answer::Accepted;
@@ -333,6 +335,7 @@ impl Run {
         if !is_syn_ack {
             return None;
         }
+        // Close the half-open connection, whichever node accepted it.
         Some(Segment {
             sequence: syn.sequence + 1,
             flags: RST,
@@ -358,6 +361,9 @@ fn source_address(link: &Interface, destination: IpAddr) -> Option<IpAddr> {
         IpAddr::V4(_) => destination.is_ipv4(),
         IpAddr::V6(own) => destination.is_ipv6() && !own.is_unicast_link_local(),
     });
-    let best = usable.min_by_key(|own| (!own.contains(&destination), own.prefix_len()))?;
+    let in_subnet = usable.clone().filter(|own| own.contains(&destination));
+    let best = in_subnet
+        .min_by_key(|own| own.prefix_len())
+        .or_else(|| usable.min_by_key(|own| own.prefix_len()))?;
     Some(best.addr())
 }

@@ -168,7 +168,7 @@ impl Session {
             announced,
             superseded: None,
             owes_final: false,
-            // A packet in state Down would end a suspended session.
+            // Listen first. The router may still have a suspended session, which our packet in state Down would end.
             listen_until: Some(now + announced.receive.max(SLOW_INTERVAL) * 2),
             received: None,
             sent: None,
@@ -293,6 +293,8 @@ impl Session {
         let mut packet = self.packet();
         packet.is_poll = true;
         packet.desired_min_tx = packet.desired_min_tx.max(SLOW_INTERVAL);
+        // The router's detection time is this interval times our multiplier. Raise the multiplier to cover the
+        // restart.
         let interval = packet.desired_min_tx.max(router.required_min_rx);
         let suspension = Duration::from_secs(RESTART_SECONDS.into());
         let missed = suspension.as_micros().div_ceil(interval.as_micros());

@@ -39,7 +39,7 @@ use crate::reason::MoveReason;
 use crate::time::Time;
 use crate::util::small::SmallSet;
 
-/// The conflict state of one owned VIP.
+/// The conflict state of one owned VIP. `Sparse::get` returns `None` while a component is in its default, idle state.
 #[derive(Clone, Debug)]
 pub(crate) struct Conflicts {
     probe: Option<Box<Probe>>,
@@ -132,6 +132,7 @@ impl Conflicts {
             }
             None
         } else if let Some(node) = context.peers.with_mac(mac).cloned().or(host.node) {
+            // The other host is a node of this cluster.
             let seen = Competitor { link, node, answers };
             self.split_brain
                 .update(|split_brain| split_brain.observe(context, seen))
@@ -152,8 +153,8 @@ impl Conflicts {
         }
     }
 
-    /// Ends a round of probes on a link. If the link is yielded in a split brain, the end of a round means that the winner
-    /// no longer replies, and that node is returned.
+    /// Ends a round of probes on a link. Returns the node to which this link was yielded, if any. On a yielded link, a
+    /// round ends only when that node has stopped replying.
     pub(crate) fn end_round(
         &mut self,
         vip: IpAddr,

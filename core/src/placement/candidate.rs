@@ -141,6 +141,7 @@ impl<'a, L: Fn(&NodeName) -> bool> EligibilityRules<'a, L> {
         };
         self.advertisements_of(claim)
             .filter(|advertisement| selects(advertisement, info))
+            // `chooses` means that the patterns select interfaces by name.
             .any(|advertisement| interfaces::chooses(&advertisement.interfaces))
     }
 

@@ -37,7 +37,7 @@ pub(crate) fn of_missing_installation(snapshot: &Snapshot) -> Option<Finding> {
         let fix = "Once it is gone, install FerroLB again, and the Services keep their addresses";
         finding(Reason::NotInstalled, &message, fix)
     } else if !snapshot.health.is_stopped {
-        // The remaining cases are those in which addresses are allocated, but no speaker is left.
+        // `is_stopped` means that addresses are allocated but no speaker is left. The branches below explain that.
         return None;
     } else if let Some(Workload { namespace, .. }) = installation.workload("controller") {
         let message = "FerroLB's speaker DaemonSet is gone, so no node announces any address.";
@@ -103,7 +103,7 @@ fn of_workload(snapshot: &Snapshot, workload: &Workload) -> Option<Finding> {
     let unready = pods.filter(|pod| !pod.is_ready);
     let unready = unready.max_by_key(|pod| (!is_on_down_node(pod), blame_order(pod)));
     let blocker = unready.filter(|pod| !is_on_down_node(pod));
-    // The rollout is blocked if the nodes that are down do not account for all outdated pods.
+    // A node that is down explains one outdated pod. Any further outdated pod means that the rollout is blocked.
     let is_blocked = usize::try_from(outdated).is_ok_and(|outdated| outdated > down_nodes.len());
     let mut message = if ready == 0 || ready < desired {
         format!("{ready} of {desired} pods are ready.")
@@ -119,6 +119,7 @@ fn of_workload(snapshot: &Snapshot, workload: &Workload) -> Option<Finding> {
         None if is_blocked => message += &format!(" The rollout has yet to replace {outdated}."),
         None => message += " The rollout finishes when the nodes that are down return.",
     }
+    // The advice is about this pod. For a blocked rollout, a pod on a down node would be the wrong one to blame.
     let pod = if is_blocked { blocker } else { unready };
     if let Some(pod) = pod.filter(|pod| !pod.waiting.is_empty()) {
         message += &format!(" {} is in {}.", pod.name, pod.waiting);

@@ -126,12 +126,19 @@ impl ControlPlane {
         let owners = self.candidates(address).filter(|pod| pod.owns(address));
         let owners: Vec<_> = owners.map(|pod| pod.node.as_str()).collect();
         let is_known = |pod: &Pod| matches!(pod.state, State::Read(_) | State::NotRunning(_));
-        (!owners.is_empty() || self.candidates(address).all(is_known)).then_some(owners)
+        if owners.is_empty() && !self.candidates(address).all(is_known) {
+            // A pod whose metrics could not be read may be the owner.
+            return None;
+        }
+        Some(owners)
     }
 
     /// The control plane nodes that lack a pod, if other nodes have one.
     pub(crate) fn nodes_without_pod<'a>(&self, nodes: &'a BTreeMap<String, Node>) -> Vec<&'a str> {
-        let lacks_pod = |name: &str| !self.pods.is_empty() && self.pods.iter().all(|pod| pod.node != name);
+        if self.pods.is_empty() {
+            return Vec::new();
+        }
+        let lacks_pod = |name: &str| self.pods.iter().all(|pod| pod.node != name);
         let servers = nodes
             .iter()
             .filter(|(_, node)| node.labels().contains_key(ROLE_LABEL));

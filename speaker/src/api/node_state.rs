@@ -114,6 +114,7 @@ impl Publisher {
     /// Spawns the tasks on the current runtime.
     pub(super) fn start(&self, client: &Client, metrics: &WatchMetrics, ports: &SourcePorts) {
         let mut writer = Writer::new(Api::all(client.clone()), self.node.clone());
+        // `ports` are the channels to the speaker's other threads.
         writer.store_route_metric(ports.route_metric.clone());
         if self.stores_pauses {
             writer.store_pauses(ports.last_pause.clone());

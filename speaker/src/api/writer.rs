@@ -142,6 +142,7 @@ impl Writer {
         }
     }
 
+    /// The patch that a claim needs, if any: the pending condition of a BGP-only claim, or else the desired status.
     fn patch(&mut self, vip: IpAddr) -> Option<Value> {
         // An unknown claim is marked dirty again when the watch delivers it.
         let observed = self.observed.get(&vip)?;

@@ -161,6 +161,7 @@ impl Inputs {
                 .all(|holder| steered_services.steers(Family::of(*vip), &holder.service));
             is_steered || !snapshot.config.covers(claim)
         });
+        // A node that no BGPPeer selects publishes `None`.
         let routing = (!snapshot.targets.is_empty()).then_some(routing);
         self.routing
             .send_if_modified(|known| std::mem::replace(known, routing) != routing);
@@ -171,7 +172,7 @@ impl Inputs {
         // The inputs are copied first, because a borrowed value blocks its sender.
         let snapshot = Arc::clone(&self.snapshot.borrow());
         let members = self.members.borrow().clone();
-        // Plan with this node and those that have a session. A node without one cannot take over this node's routes.
+        // Plan with this node, and with the speakers that have a BGP session. Only those can take over its routes.
         let mut speakers = members.connected();
         speakers.extend(
             members

@@ -159,13 +159,15 @@ impl Ports {
 impl Delivery {
     /// All rules for this state. `forwarding` is how the kernel can copy a packet to another node, if at all.
     pub(super) fn rules(&self, forwarding: Option<Forwarding>) -> Vec<Rule> {
+        // `has_vip` means that another program has added the VIP to an interface.
         let mut rules = if self.link.has_vip {
-            self.spare_sockets()
+            self.exempt_bound_sockets()
         } else {
             self.established(forwarding)
         };
         rules.extend(self.incoming().into_iter().map(|rule| (Chain::Prerouting, rule)));
         if self.is_owner {
+            // This node's own connections may use every port, which the empty list of host ports stands for.
             let own = self.targets(&self.to_vip(), &[]).into_iter();
             rules.extend(own.map(|(rule, target)| (Chain::Output, self.translate(rule, target))));
         }
@@ -183,7 +185,7 @@ impl Delivery {
     }
 
     /// While kube-vip or keepalived has the VIP on an interface, the sockets that are bound to it keep their traffic.
-    fn spare_sockets(&self) -> Vec<Rule> {
+    fn exempt_bound_sockets(&self) -> Vec<Rule> {
         let listeners = self
             .unmapped
             .iter()
@@ -197,6 +199,7 @@ impl Delivery {
     /// Handles the connections that another node has accepted. A segment that these rules let pass is translated,
     /// and the kernel resets its connection.
     fn established(&self, forwarding: Option<Forwarding>) -> Vec<Rule> {
+        // A segment that was relayed here and is unknown here too has nowhere else to go. Let the kernel reset it.
         let mut rules = vec![(Chain::Unknown, accept(relayed(self.to_vip())))];
         if !self.is_owner {
             // Drop instead of resetting: in a move to this node, segments can arrive before the owner's rules are in
@@ -243,7 +246,8 @@ impl Delivery {
 
         let mut rules = Vec::new();
         if !relay.is_in_doubt {
-            rules.extend(give_up(segments.clone()).map(|rule| (Chain::Unknown, rule)));
+            // The previous owner is healthy, so lasting retransmissions mean that the relay does not reach it.
+            rules.extend(stop_relaying_retransmissions(segments.clone()).map(|rule| (Chain::Unknown, rule)));
         }
         if let Some(rule) = relay.record(segments.clone()) {
             rules.push((Chain::Unknown, rule));
@@ -251,7 +255,7 @@ impl Delivery {
         for packets in [segments, closing] {
             rules.push((Chain::Unknown, discard(relay.copy(packets, forwarding))));
         }
-        for rule in relay.pass_on_own(self.own_connections(), forwarding) {
+        for rule in relay.relay_own_segments(self.own_connections(), forwarding) {
             rules.push((Chain::Postrouting, rule));
         }
         rules
@@ -280,12 +284,14 @@ impl Delivery {
                     None => rules.push(self.translate(rule, target)),
                 }
             }
+            // Drop the packets for ports that the VIP does not serve.
             rules.push(discard(packets));
         }
         rules
     }
 
-    /// Selects the packets that are served. The first match applies.
+    /// Splits `packets` into one match per kind of served traffic. The first match applies. An empty `host_ports` serves
+    /// all ports.
     fn targets(&self, packets: &Program, host_ports: &[u16]) -> Vec<(Program, Target)> {
         let of = |protocol| packets.clone().protocol(protocol);
         let api = self.ports.of_api_server();
@@ -342,8 +348,10 @@ impl Delivery {
             add(within_quota(rule, ADMISSION_QUOTAS), set)
         };
         [
-            // A firewall may filter only SYNs, so another segment proves nothing. Its connection is not on this node.
+            // Only a SYN can admit a TCP client, because a firewall may filter nothing else. Any other segment belongs
+            // to a connection that this node does not have, so reset it from the VIP.
             with_destination(mid_stream(shown.clone()), self.vip).reset(),
+            // One rule records ICMP, and one all other protocols.
             record(Equal, ADMITTED_ICMP),
             record(NotEqual, ADMITTED),
             // The drop is a rule of its own, because a rule ends early if it cannot add its record.
@@ -409,13 +417,18 @@ impl Relay {
     ///
     /// The kernel would send these segments to a stale neighbor entry, whose node may route them back. They would loop,
     /// and an ICMPv6 redirect would then tell the pod that the VIP is on its own link.
-    fn pass_on_own(self, segments: Program, forwarding: Option<Forwarding>) -> impl Iterator<Item = Program> {
+    fn relay_own_segments(
+        self,
+        segments: Program,
+        forwarding: Option<Forwarding>,
+    ) -> impl Iterator<Item = Program> {
         // A pod's segments have an input interface, and the node's own have none.
         let routed = segments
             .clone()
             .load(&[Field::Interface])
             .compare(NotEqual, &[0; 4]);
         self.record(segments.clone()).into_iter().chain([
+            // A segment that was relayed once has come back. Drop it to end the loop.
             discard(relayed(routed.clone())),
             discard(self.copy(routed, forwarding)),
             // The node's own segments are not dropped: TCP would take them for unsent, and ignore their
@@ -437,7 +450,7 @@ impl Relay {
 ///
 /// A client that retransmits for seconds does not reach the previous owner, as behind a hypervisor's IP filter. Its
 /// segment then goes to this node's kernel, which resets the connection.
-fn give_up(segments: Program) -> [Program; 2] {
+fn stop_relaying_retransmissions(segments: Program) -> [Program; 2] {
     let data = segments.tcp_flags(PSH).compare(Equal, &[PSH]);
     let known = in_set(data.clone(), RELAYED);
     let new = not_in_set(data, RELAYED);

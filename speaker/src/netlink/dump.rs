@@ -24,7 +24,9 @@ const ATTEMPTS: usize = 10;
 pub(super) async fn dump() -> Result<Cache, NetlinkError> {
     tracing::debug!(event = "netlink_dump", "Reading all links, addresses and routes");
     let (mut connection, handle, _) = rtnetlink::proto::new_connection(NETLINK_ROUTE)?;
+    // Have the library pass on the final `Done` message, which `read_table` needs to see that a dump is complete.
     connection.set_forward_done(true);
+    // The connection does the socket's I/O. Dropping the `JoinSet` aborts it, however this function ends.
     let mut task = JoinSet::new();
     task.spawn(connection);
     let mut header = NetlinkHeader::default();

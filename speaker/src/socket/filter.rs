@@ -273,10 +273,12 @@ fn with_lookup(
 ) -> Vec<Instruction> {
     let accept = Instruction(RETURN, 0, 0, WHOLE);
     let reject = Instruction(RETURN, 0, 0, 0);
-    // The sockets for kernel probes mostly have no addresses, and their filters run for every frame.
+    // Without addresses, reject at once, because the filter runs for every frame. That is the usual state of the
+    // sockets for kernel probes.
     if *subjects == Subjects::default() {
         return vec![reject];
     }
+    // `found` and `missed` are jump labels, at first those of `accept` and `reject`.
     let (mut program, found, mut missed) = Reversed::ending_in(accept, reject);
     let runs = subjects.runs(max_runs);
     // The program is built back to front. A miss at one offset continues with the lookup at the next.

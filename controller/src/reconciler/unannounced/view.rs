@@ -51,6 +51,8 @@ impl<'a> View<'a> {
                 IpAddr::V4(Ipv4Addr::UNSPECIFIED),
                 IpAddr::V6(Ipv6Addr::UNSPECIFIED),
             ] {
+                // Each advertisement with Service selectors is a scope of its own. `None` is the scope of all
+                // others.
                 for name in cache.bgp.names_with_service_selectors().map(Some).chain([None]) {
                     let applies = |advertisement: &Advertisement| {
                         let is_in_scope = match name {

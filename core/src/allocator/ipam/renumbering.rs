@@ -133,11 +133,13 @@ impl Ipam {
             .chain(self.table.in_status().services_with(address))
             .find(|other| *other != key)
         {
+            // The claim still lists this Service, so the two have shared the address until now.
             Some(other) if is_listed => Some((
                 Reason::SharingRefused,
                 format!("the Service can no longer share {address} with {other}"),
             )),
             Some(other) => Some((Reason::AddressInUse, format!("Service {other} has {address}"))),
+            // No Service uses the address, but it is still taken, and this Service was not its last holder.
             None if !is_listed && state.is_some_and(|state| !state.is_quarantined_for(key)) => Some((
                 Reason::AddressInUse,
                 format!("{address} is quarantined after use by another Service"),

@@ -51,6 +51,7 @@ impl PoolReconciler {
     pub(crate) fn observe(&mut self, name: PoolName, has_changed: bool, queue: &mut WorkQueue) {
         let progress = self.progress.entry(name.clone()).or_default();
         if has_changed {
+            // The next patch will differ, so earlier rejections should not delay it.
             progress.backoff.on_new_content();
         }
         queue.push(Task::Pool(name));
@@ -114,6 +115,7 @@ impl PoolReconciler {
             return None;
         }
         let before = pool.status.as_ref();
+        // The next write waits for both the write interval and the backoff. `pause` is `None` if both have ended.
         let paced = progress.next_write.filter(|time| *time > now.time);
         let pause = paced.max(progress.backoff.blocked_until(now.time));
         let has_same_counts = before.is_some_and(|before| before.v4 == v4 && before.v6 == v6);
@@ -124,6 +126,7 @@ impl PoolReconciler {
         let was_ready = before.and_then(|status| status.ready.as_ref());
         let did_overlap = before.and_then(|status| status.overlap.as_ref());
         let overlap = overlap(pool_addresses, &self.nodes, &self.subnets);
+        // `begin` sets a condition's transition time, or keeps the previous one if its status is unchanged.
         let status = PoolStatus {
             v4,
             v6,
@@ -159,6 +162,7 @@ impl PoolReconciler {
         match outcome {
             Outcome::Done(stored) => {
                 if let Stored::Pool(pool) = *stored {
+                    // Keep backing off if the API server accepted the patch but stored another status.
                     let is_effective = pool.status.iter().any(|status| says_same(status, &patch.status));
                     progress.backoff.on_accepted(is_effective, cx.now.time);
                     let reported = progress.reported.take().flatten();
@@ -199,6 +203,7 @@ fn report_condition(
     after: &Condition,
     is_unhealthy: fn(&Condition) -> bool,
 ) {
+    // A CIDR with host bits set leaves the pool Ready, but still deserves a Warning.
     let warns = |condition: &Condition| is_unhealthy(condition) || condition.reason == HOST_BITS_SET;
     let needs_event = match before {
         Some(before) if warns(before) => !warns(after) || before.message != after.message,

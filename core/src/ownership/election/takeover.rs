@@ -130,6 +130,7 @@ impl Takeovers {
                     self.enqueue(now, vip, Some(at), timers);
                 }
             }
+            // Count an orphan toward its first candidate, and a VIP that was already taken toward its new owner.
             let expected_owner = vips.orphan(vip).and_then(|orphan| orphan.first.as_ref());
             if let Some(node) = expected_owner.or_else(|| owner(vip, vips)) {
                 load.add(node, 1);
@@ -140,9 +141,12 @@ impl Takeovers {
     /// The VIPs that a ranking goes through, and each node's load without them.
     ///
     /// All speakers must get the same ranking, although a faster peer may have taken some of a failed node's VIPs
-    /// already. Suppose that n1 had A and B, and n2 has taken B. n2 ranked A before B added to its load, so this
-    /// speaker must do the same: it removes B from n2's initial load, and counts it when the batch reaches B. Recent
-    /// moves from other former owners stay in the initial load, because speakers disagree on when they happened.
+    /// already. The batch therefore includes those VIPs, and the load is rewound to before they moved.
+    ///
+    /// For example, n1 fails with the VIPs A and B, and n2 has already taken B. When n2 ranked A, B was not yet part
+    /// of its load. To get the same result for A, this speaker also leaves B out of n2's load until A is ranked.
+    ///
+    /// Recent moves from other former owners are not rewound, because speakers disagree on when they happened.
     fn batch_and_initial_load(&self, vips: &Vips, peers: &Peers) -> (BTreeSet<IpAddr>, Load) {
         let mut batch = vips.all_orphans().clone();
         let mut load = peers.load(vips.all_owned().len());
@@ -173,8 +177,9 @@ impl Takeovers {
         let Some(orphan) = vips.orphan(vip) else {
             return false;
         };
-        // Missing input delays only an orphan without a turn, and for at most 1 s.
-        if orphan.turn.is_some() || orphan.since + timing.sync <= now {
+        // Rank with the input at hand if this node already has a turn, or has waited for the maximum of 1 s.
+        let has_waited_enough = orphan.since + timing.sync <= now;
+        if orphan.turn.is_some() || has_waited_enough {
             return true;
         }
         !awaits_record(vip, orphan, vips, candidates.peers()) && !awaits_endpoints(vip, vips, candidates)
@@ -202,7 +207,7 @@ pub(crate) fn mark_orphan(
     vips.set_role(vip, Role::Orphan(Box::new(orphan)));
 }
 
-/// Whether the former owner may have a successor whose record has not arrived.
+/// Whether another node may already have taken the VIP, although that successor's record has not arrived here.
 pub(crate) fn may_lack_record(vip: IpAddr, vips: &Vips) -> bool {
     last_loss(vip, vips).is_some_and(|loss| loss.may_be_superseded)
 }
@@ -231,10 +236,9 @@ fn awaits_endpoints(vip: IpAddr, vips: &Vips, candidates: Candidates<'_>) -> boo
 
 /// A speaker that is still listing the pods waits for them, except in a failover or to take its own VIP back.
 fn awaits_pod_list(vip: IpAddr, claim: &ClaimInfo, vips: &Vips, candidates: Candidates<'_>) -> bool {
-    if !candidates.is_listing_pods() || last_loss(vip, vips).is_some() {
-        return false;
-    }
-    claim.status_owner.as_ref() != Some(candidates.local())
+    let is_failover = last_loss(vip, vips).is_some();
+    let was_own = claim.status_owner.as_ref() == Some(candidates.local());
+    candidates.is_listing_pods() && !is_failover && !was_own
 }
 
 /// A new VIP with policy Local waits for its first EndpointSlice. Kubernetes creates one for every Service with a
@@ -315,6 +319,7 @@ pub(crate) fn next_term(vip: IpAddr, claim: &ClaimInfo, vips: &Vips, peers: &Pee
     let orphan = vips.orphan(vip)?;
     let turn = orphan.turn?;
     let highest = vips.highest_epoch(vip).max(Epoch(claim.status_epoch));
+    // Name the former owner from gossip if possible, and otherwise from the claim's status.
     let (from, mut reason) = match last_loss(vip, vips) {
         Some(loss) if explains_takeover(loss, highest) => (loss.node.clone(), loss.reason),
         _ if claim.status_owner.is_some() => (claim.status_owner.clone(), MoveReason::NodeDown),
@@ -343,7 +348,8 @@ fn explains_takeover(loss: &Loss, highest: Epoch) -> bool {
     }
 }
 
-/// An orphan's ownership before this node takes it. The node returns to that epoch if it finds that it was isolated.
+/// An orphan's ownership before this node takes it. This node may later find that the owner never failed, and that
+/// it was itself cut off from all peers (*isolated*). It then returns to this epoch.
 pub(crate) fn previous_ownership(
     vip: IpAddr,
     claim: &ClaimInfo,
@@ -379,6 +385,7 @@ fn owner(vip: IpAddr, vips: &Vips) -> Option<&NodeName> {
     Some(&record.node)
 }
 
+/// How the VIP last lost an owner, by failure or release. `None` if this speaker has seen no such loss.
 fn last_loss(vip: IpAddr, vips: &Vips) -> Option<&Loss> {
     vips.history(vip).and_then(History::last_loss)
 }

@@ -32,15 +32,18 @@ impl Ownership {
 
     /// Ends the wait after startup, a stall or an isolation before its timer does, if all peers have reported.
     pub(in crate::ownership) fn finish_syncing(&mut self, now: Time) {
+        // Startup ends once the API objects are listed and no peer's records are outstanding.
         if !self.is_synced() && self.cluster_state().complete {
             self.lifecycle.await_peers(now, &self.peers, &mut self.timers);
             if self.awaited().is_empty() && !self.is_listing_for_first_election() {
                 self.finish_startup(now);
             }
         }
+        // The wait after a stall.
         if self.lifecycle.can_resume(&self.peers) {
             self.resume();
         }
+        // The wait after an isolation.
         if self
             .isolation
             .has_all_records(now, self.cluster_state(), &self.peers, self.timers.timing())
@@ -63,6 +66,7 @@ impl Ownership {
     pub(super) fn finish_startup(&mut self, now: Time) {
         self.lifecycle.finish_startup(now, &mut self.timers);
         self.epoch_sync.reset([]);
+        // This node is now a candidate. Its profile, the state that it gossips about itself, tells the peers so.
         self.on_candidates_change(now);
         self.update_profile();
         self.vips.note_synced(self.cluster.state());
@@ -78,6 +82,7 @@ impl Ownership {
             self.isolation.note_stall(now);
             self.lifecycle.note_stall(&mut self.timers);
             for vip in self.vips.all_owned().clone() {
+                // Update what the ARP and NDP responders do for this VIP, now that the stall is noted.
                 self.transitions().update_plan(vip);
             }
             self.reconcile(now);
@@ -157,6 +162,7 @@ impl Ownership {
         self.send_leave(now);
     }
 
+    /// Tells the peers that this speaker exits, and which version of its records is the last.
     pub(super) fn send_leave(&mut self, now: Time) {
         let table = self.replicator.table().version();
         self.lifecycle

@@ -53,9 +53,9 @@ impl Ownership {
             Some(announcement) => &announcement.interfaces,
             None => &eligible,
         };
-        let links = self.announcing_links().filter(|link| used.contains(&link.index));
-        // `false` sorts first, so this picks a link whose subnet contains the VIP.
-        links.min_by_key(|link| !interfaces::contains(link, vip))
+        let links = || self.announcing_links().filter(|link| used.contains(&link.index));
+        let in_subnet = links().find(|link| interfaces::contains(link, vip));
+        in_subnet.or_else(|| links().next())
     }
 
     /// The peers on a VIP's network, each with the link that shares the most subnets with this node's link `own`. Peers

@@ -37,6 +37,8 @@ pub(crate) struct Term {
 }
 
 /// An owned VIP. A conflict and a handover can overlap, so each has its own state.
+///
+/// `Sparse` wraps state that few VIPs have, and allocates only while the value differs from its default.
 #[derive(Clone, Debug)]
 pub(crate) struct Owned {
     pub(crate) term: Term,
@@ -99,6 +101,8 @@ pub(crate) struct PendingOffer {
 }
 
 impl Owned {
+    /// `was_used` is whether gossip has shown the VIP announced under this claim. A new VIP is first probed for
+    /// conflicts.
     pub(crate) fn new(term: Term, interfaces: SmallSet<IfIndex>, claim: &ClaimInfo, was_used: bool) -> Self {
         let mut hold_down = Sparse::<HoldDown>::default();
         hold_down.update(|hold_down| *hold_down = HoldDown::new(claim.move_to.as_ref()));
@@ -145,6 +149,7 @@ impl Owned {
         if self.conflicts.is_probing() {
             return SmallSet::default();
         }
+        // A link is yielded if this node has left it to a second owner that gossip does not reach.
         let is_yielded = |link| {
             self.conflicts
                 .yielded()

@@ -1,7 +1,11 @@
 //! Decides whether a link is cut off, by comparing the hosts that answer this node with those that answer its peers.
 //!
-//! A node's *reference host* is the best host that answered its ARP or NDP probes in the last round. A round is a *miss*
-//! if a peer has a better reference host, and that host ignored this node's probe.
+//! In each round, every node probes hosts on the link by ARP or NDP. The best host that answers is the node's *reference
+//! host*: a router is better than a client, and a client is better than another node.
+//!
+//! A round is a *miss* for this node if both of these hold:
+//! - A peer reports a better reference host than this node has.
+//! - This node probed the peer's reference host too, and got no reply.
 //!
 //! For example, a hypervisor's uplink lacks a VLAN, so this VM hears only a peer on the same hypervisor, while other nodes
 //! hear the router. Five misses cut the link off. Five rounds in a row with a reply from a client or the router restore it.
@@ -67,7 +71,8 @@ impl Verdict {
     /// The verdict after any other round. `heard` is the kind of this node's own reference host.
     pub(super) fn after_round_without_miss(self, now: Time, heard: Option<HostKind>) -> Self {
         match self {
-            // Still nothing answers. The peers' reports may merely have been lost, so the count does not restart.
+            // No host answered this node, so the link may well be broken. The round may have escaped being a miss only
+            // because the peers' reports were lost. Take back one miss instead of all.
             Self::Reachable { misses } if heard.is_none() => Self::Reachable {
                 misses: misses.saturating_sub(1),
             },

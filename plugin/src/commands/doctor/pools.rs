@@ -55,6 +55,8 @@ fn used_addresses(snapshot: &Snapshot) -> Vec<Finding> {
                 format!("the cluster IP of Service {key}"),
             )
         }));
+        // The Service has another load balancer's class, and lacks FerroLB's condition, so its addresses are
+        // foreign.
         if request.eligibility == Eligibility::ForeignClass
             && service_condition(object, ADDRESS_ASSIGNED).is_none()
         {

@@ -148,6 +148,7 @@ fn read(source: &Source) -> Result<Config> {
         found.extend(silent.map(|pool| pool.not_advertised(POLICY)));
     } else {
         for pool in &mut config.pools {
+            // Cilium's BGP keeps serving the Services that the pool's `layer2` entries leave out.
             pool.is_advertised_externally = !pool.announces_all();
         }
     }
@@ -188,6 +189,7 @@ fn advertises_services(object: &Manifest) -> bool {
     }
 }
 
+/// Reports the settings in Cilium's ConfigMap and Helm values that matter, but that the conversion ignores.
 fn unknown_settings(source: &Source) -> impl Iterator<Item = Finding> {
     let config_maps = source.objects.iter().filter(|object| is_config_map(object));
     let data = config_maps.filter_map(|object| Some((object, object.value.get("data")?)));
@@ -212,6 +214,8 @@ fn unknown_settings(source: &Source) -> impl Iterator<Item = Finding> {
 
 /// Reports the Cilium settings that affect the conversion. Returns false if L2 announcements are known to be off.
 fn check_settings(source: &Source, findings: &mut Vec<Finding>) -> bool {
+    // The ConfigMap and the Helm values spell the same two settings differently. Read from each whether L2
+    // announcements are off, and which IPAM serves Services by default.
     let config_maps = source
         .objects
         .iter()
@@ -262,11 +266,13 @@ impl Reader {
         fields::check_selector(object, "serviceSelector", "/spec/serviceSelector")?;
         let origin = object.describe();
         let name = metadata.name;
+        // This fails if another pool has the same name.
         self.names.add(&name, &origin, &format!("the pool {name:?}"))?;
 
         let mut addresses = Vec::new();
         let mut overlaps = false;
         for (entry, range) in entries(object, &spec)? {
+            // Take the parts of the range that no earlier pool or block has.
             let parts = self.division.assign(range, self.config.pools.len());
             if parts == [range] {
                 addresses.push(entry);
@@ -282,6 +288,7 @@ impl Reader {
             );
             findings.push(Finding::new(Reason::Overlap, &origin, message));
         }
+        // Cilium can also select Services by name, which a FerroLB pool cannot express.
         let (allocation, selects_names) = selectors::allocation(&spec.service_selector);
         if selects_names {
             let message = format!(

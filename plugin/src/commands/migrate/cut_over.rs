@@ -53,9 +53,12 @@ pub(super) async fn run(
     snapshot.require_crds()?;
     migration.findings.extend(problems::of_installation(&snapshot));
     migration.findings.extend(check_controller(controller));
+    // Plan the switch of the BGP sessions. The result is `None` if the cut-over is for layer 2 alone.
     let sessions = Sessions::prepare(client, &snapshot, &namespace, migration, wait).await;
     let sessions = sessions.context("nothing was changed")?;
-    if sessions.as_ref().is_some_and(Sessions::creates_peers) {
+    // This run creates the BGPPeers only if MetalLB's speakers have stopped.
+    let have_metallb_sessions_ended = sessions.as_ref().is_some_and(Sessions::creates_peers);
+    if have_metallb_sessions_ended {
         // `ControlPlaneAddress` warns that kubectl may lose the API server when MetalLB's BGP sessions end. They
         // have already ended, and the API server still answers. Stopping for that finding would only prolong the
         // outage.
@@ -151,6 +154,7 @@ async fn switch_layer2(
         return Ok(());
     }
 
+    // Pin each address that has no owner yet to the node on which MetalLB announces it.
     let addresses = unowned(snapshot);
     let pins = Pins::set(client, snapshot, addresses).await?;
     for pool in &migration.pools {

@@ -29,14 +29,15 @@ fn of_next_hop(snapshot: &Snapshot, peer: &Peer, address: IpAddr) -> Option<Find
         let message = format!("The next hop {address} is an address of the node {node}, so it cannot move.");
         return Some(Finding::new(Reason::NextHopIsNodeAddress, object, message).with_fix(REPLACE));
     }
-    // Another finding explains why no speaker has a session.
     let sessions: Vec<_> = snapshot
         .sessions()
         .filter(|(_, session)| session.peer == peer.name)
         .collect();
     if sessions.is_empty() {
+        // Another finding explains why no speaker has a session.
         return None;
     }
+    // A truncated NodeState omits some of the node's networks, and the next hop may be in one of those.
     let may_reach = |node: &str| {
         snapshot
             .node_states
@@ -51,9 +52,9 @@ fn of_next_hop(snapshot: &Snapshot, peer: &Peer, address: IpAddr) -> Option<Find
         return Some(Finding::new(Reason::NextHopOutsideSubnet, object, message).with_fix(REPLACE));
     }
     let mut answered = sessions.iter().flat_map(|(_, session)| &session.next_hops);
-    if answered.any(|hop| hop.parse() == Ok(address))
-        || !sessions.iter().any(|(_, session)| session.is_established())
-    {
+    let is_answered = answered.any(|hop| hop.parse() == Ok(address));
+    let has_session = sessions.iter().any(|(_, session)| session.is_established());
+    if is_answered || !has_session {
         return None;
     }
     let message = format!(

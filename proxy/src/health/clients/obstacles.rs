@@ -190,7 +190,9 @@ impl Obstacles {
                 endpoint,
             };
             let is_confirming = due.urgency == Urgency::Confirming;
+            // Plan the probes: for the suspected client, and for other clients as a comparison.
             let attempts = experiment::attempts(suspect, due.other_clients, route, is_confirming);
+            // `Trial::start` appends its probes to `probes`.
             due.case
                 .start(now, Trial::start(now, attempts, route, ids, probes));
         }

@@ -117,9 +117,11 @@ fn known_datagram() -> Vec<Rule> {
 fn translate(host: &Host) -> Vec<Rule> {
     vec![
         accept_without(NEW_PERMIT),
+        // Leave a speaker's address check to kube-proxy.
         SKIP_CHECK.into(),
         vec![In(Set::Hosted), Sample, Add(Set::Attempts)],
         vec![In(Set::Masqueraded), SetMark(host.masquerade_mark)],
+        // Continue in the chain that picks one of this Service port's local pods.
         vec![Dispatch(Set::Pickers)],
     ]
 }

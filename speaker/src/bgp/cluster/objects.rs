@@ -92,6 +92,7 @@ impl Objects {
     /// The peers and advertisements; `None` until they are listed.
     pub(super) fn config(&self) -> Option<Config> {
         let mut config = Config::default();
+        // `valid` has the last valid version of each object, and is `None` before the first list.
         let peers = self.peers.as_ref()?.valid()?;
         config.peers.extend(peers.values().cloned());
         if let Some(advertisements) = &self.advertisements {

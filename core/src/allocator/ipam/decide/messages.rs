@@ -97,6 +97,7 @@ pub(super) fn awaited_address(address: IpAddr, until: Timestamp) -> Refusal {
     )
 }
 
+/// Adds to a refusal that the address was requested through `spec.externalIPs`.
 pub(super) fn from_external_ips(refusal: Refusal) -> Refusal {
     let Refusal { reason, message } = refusal;
     Refusal::new(reason, format!("{message} The request is in spec.externalIPs."))
@@ -116,6 +117,7 @@ pub(super) fn not_admitted(
     )
 }
 
+/// `wanted` more addresses would exceed the namespace's quota in the pool.
 pub(super) fn quota(
     pool_addresses: Option<&PoolAddresses>,
     pool: &PoolName,
@@ -182,7 +184,7 @@ pub(super) fn reserved(address: IpAddr, reservation: &ClaimSpec) -> Refusal {
     obstacle.of_requested(address)
 }
 
-/// Why an address of `pool` is not free.
+/// Why an address of `pool` is not free. `objection` says why the Service cannot share it, if that is known.
 pub(super) fn usage(
     state: &AddressState,
     objection: Option<&Objection>,
@@ -344,8 +346,10 @@ impl Obstacle {
         Self { reason, cause, fix }
     }
 
+    /// The Service `holder` has the address, and `clash` keeps the two Services from sharing it.
     fn clash(holder: &ServiceKey, clash: SharingConflict) -> Self {
-        let reason = if clash.is_among_sharers() {
+        let has_same_sharing_key = clash.is_among_sharers();
+        let reason = if has_same_sharing_key {
             Refused::SharingRefused
         } else {
             Refused::AddressInUse
@@ -359,6 +363,7 @@ impl Obstacle {
             SharingConflict::Policy(_) => "Use the same policy, or request another address",
             SharingConflict::Selector => "Use the same selector, or request another address",
         };
+        // `clash` prints as a clause that continues the sentence.
         let cause = format!("is held by {holder}{clash}");
         Self { reason, cause, fix }
     }
@@ -369,7 +374,7 @@ impl Obstacle {
         if pool_addresses.is_frozen() {
             return Some(Self::frozen(pool, pool_addresses));
         }
-        let missing = need
+        let missing_family = need
             .families()
             .iter()
             .find(|family| !table.covers_any(pool, **family))
@@ -385,7 +390,7 @@ impl Obstacle {
             cause: format!("pool {pool} has no {kind} addresses"),
             fix: ADD_ADDRESSES,
         };
-        Some(match (need, missing, exceeded_limit) {
+        Some(match (need, missing_family, exceeded_limit) {
             (FamilyNeed::One(_), Some(family), _) => lacks(family),
             (FamilyNeed::Both, Some(family), _) => Self {
                 reason: Refused::NoDualStackPool,

@@ -49,6 +49,7 @@ impl Ipam {
                     .keys()
                     .find(|address| Family::of(**address) == *family);
                 let replacement = current.and_then(|current| replacements.get(&(pool, *current)));
+                // Follow a Service that shares the current address, or else take the lowest unwanted address.
                 let target = match replacement {
                     Some(shared) if self.may_share(entry, shared.service, pool) => Some(shared.target),
                     _ => unwanted.get_mut(&(pool, *family)).and_then(BTreeSet::pop_first),
@@ -70,6 +71,7 @@ impl Ipam {
     /// without any.
     pub(super) fn services_with_rivals(&self, moves: &BTreeMap<ServiceKey, Move>) -> Vec<ServiceKey> {
         let is_awaited_outside_cycle = |need: Need| {
+            // All pending Services that wait for `need`. The second argument limits their number.
             let waiting = self.pending.first(&need, u128::MAX);
             waiting.iter().any(|key| !moves.contains_key(key))
         };
@@ -86,6 +88,8 @@ impl Ipam {
                 is_open && is_awaited_outside_cycle(Need::Open(need))
             })
         };
+        // Group the swapping Services by the pool and family of their targets. `is_chosen` marks the targets that
+        // come from `choose_targets`, rather than from a request for an address.
         let mut takers = BTreeMap::<_, Vec<_>>::new();
         for (key, planned) in moves.iter().filter(|(_, planned)| planned.is_chosen) {
             for target in &planned.targets {

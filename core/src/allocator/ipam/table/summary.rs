@@ -50,6 +50,8 @@ impl AddressTable {
     /// The summary of an address, or `None` if it is free.
     pub(super) fn summary(&self, address: IpAddr) -> Option<Summary> {
         let Some(state) = self.states.get(&address) else {
+            // The address has no claim. It is free unless a Service's status lists it, or it is withheld from
+            // automatic allocation.
             if !self.in_status.contains(address) && !self.withheld.contains(address) {
                 return None;
             }
@@ -82,6 +84,7 @@ impl AddressTable {
     /// Whether Service statuses can affect the summary, which is rare for an allocated address.
     pub(super) fn depends_on_status(&self, address: IpAddr) -> bool {
         let state = self.states.get(&address);
+        // An idle address is only reserved or quarantined. An address with an offer can be shared.
         state.is_none_or(|state| state.is_idle() || state.offer().is_some())
     }
 
@@ -95,6 +98,8 @@ impl AddressTable {
                 is_auto_assignable: self.is_automatic(pool, address),
             });
         }
+        // No pool contains the address. An assigned one still counts toward its former pool if a typo may be the
+        // cause.
         match bucket {
             Bucket::Assigned => {
                 let pool = self.pool_with_invalid_entry(address, state)?;

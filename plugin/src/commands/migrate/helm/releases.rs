@@ -56,6 +56,7 @@ pub(super) fn of<'a>(object: &'a Manifest, inputs: &Inputs<'a>) -> Vec<Release<'
             object,
             inputs.object("HelmChartConfig", object.name(), object.namespace()),
         )],
+        // A HelmChartConfig is a release of its own only if its HelmChart is missing from the input.
         (K3S, "HelmChartConfig")
             if inputs
                 .object("HelmChart", object.name(), object.namespace())
@@ -64,6 +65,7 @@ pub(super) fn of<'a>(object: &'a Manifest, inputs: &Inputs<'a>) -> Vec<Release<'
             vec![k3s(object, None)]
         }
         _ if object.is_kustomization() => each("/helmCharts", kustomize),
+        // A helmfile has no kind.
         (_, "") => each("/releases", helmfile),
         _ => Vec::new(),
     }
@@ -193,7 +195,9 @@ fn kustomize<'a>(origin: &'a Manifest, chart: &'a Value) -> Release<'a> {
     );
     let mut layers: Vec<_> = file.chain(inline(chart, "valuesInline")).collect();
     match text(chart, "/valuesMerge") {
+        // The file overrides the inline values.
         "merge" => layers.reverse(),
+        // Only the last layer counts: the inline values, if there are any.
         "replace" => _ = layers.drain(..layers.len().saturating_sub(1)),
         _ => {}
     }
@@ -284,6 +288,7 @@ fn parameters(entries: &[Value]) -> impl Iterator<Item = Layer<'_>> {
     })
 }
 
+/// Interprets a string as `helm --set` does, so that `"true"` becomes a boolean.
 fn parameter(value: &Value) -> Value {
     value.as_str().map_or_else(|| value.clone(), typed)
 }
