@@ -236,6 +236,7 @@ impl Membership {
     pub fn set_seeds(&mut self, mut seeds: BTreeSet<SocketAddr>, now: Time) {
         seeds.remove(&self.swim.identity().address);
         if !seeds.is_empty() {
+            // Postpone discovery by Ethernet broadcast, so that the seeds are tried over UDP first.
             self.ethernet.note_seeds();
         }
         self.join.set_seeds(seeds, now);
@@ -249,6 +250,7 @@ impl Membership {
         // foca reports inconsistencies in its probe cycle here, and recovers from them.
         let _recovered = self.swim.handle_timeout(now);
         self.heartbeats.handle_timeout(now);
+        // Send `Hello` to the seeds and former members that are due for another attempt.
         let known = self.swim.members().map(|member| {
             let is_active = member.state() != State::Down;
             (member.id().address, is_active)
@@ -274,12 +276,12 @@ impl Membership {
             heartbeats.is_some_and(|heartbeats| due < heartbeats && heartbeats <= due + TIMER_SLACK)
         };
         let swim = self.swim.poll_timeout().filter(|due| !can_coalesce(*due));
-        let searches = self.join.poll_timeout().min(self.ethernet.poll_timeout());
+        let discovery = self.join.poll_timeout().min(self.ethernet.poll_timeout());
         Some(
             [heartbeats, swim, self.swim_suspended_until]
                 .into_iter()
                 .flatten()
-                .fold(searches, Time::min),
+                .fold(discovery, Time::min),
         )
     }
 
@@ -392,7 +394,7 @@ impl Membership {
             let names = self.roster.members().map(|member| member.name.clone());
             self.heartbeats.set_members(names.collect());
         }
-        // Tell new members whether to monitor this one.
+        // Flush again: `set_members` may have queued packets that tell new members whether to expect heartbeats.
         self.flush_heartbeats(now);
         self.swim_suspended_until = self.all_heard_until().filter(|until| now < *until);
         self.swim.set_suspended(self.swim_suspended_until.is_some(), now);
@@ -406,7 +408,7 @@ impl Membership {
         }
         let members = self.roster.members();
         let last_heard = members.map(|member| self.opener.last_heard(member.id));
-        // A member that was never heard yields `None`, which is less than any time.
+        // SWIM must also run if there is no member, or if one was never heard (`None` sorts before any time).
         let oldest = last_heard.min().flatten()?;
         Some(oldest + RECENTLY_HEARD)
     }

@@ -43,7 +43,8 @@ pub(crate) trait Backend {
     /// Renews the permits. After an error, the next [`Self::apply`] installs everything again.
     fn renew(&mut self) -> Result<()>;
 
-    /// Grants a permit to the previous process's rules, unless all their permits have expired.
+    /// Renews a permit of the rules that the previous process left, provided that one of their permits is still
+    /// valid.
     fn renew_inherited(&mut self, permit: Permit) -> Result<()>;
 
     /// Returns false if another program has changed the rules. They are installed again by the next
@@ -76,7 +77,7 @@ pub(crate) trait Backend {
     /// The UDP flows from outside that this node has left to kube-proxy for lack of an endpoint.
     fn diverted(&mut self) -> BTreeSet<Flow>;
 
-    /// Whether any proxy's heartbeats say that its watches work.
+    /// Whether some proxy has current cluster state: its heartbeats say that its API watches work.
     fn hears_current_proxy(&mut self) -> bool;
 
     /// Whether segments of unknown connections have arrived lately while no peer answered. Such *strays* show that

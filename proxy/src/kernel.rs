@@ -60,7 +60,7 @@ pub(crate) struct Kernel {
     family: Family,
     /// This node, once the probe rules are installed.
     host: Option<Host>,
-    /// The endpoints that probes have lately been sent to.
+    /// The endpoints that probes have lately been sent to. Each has a number that selects its DNAT rule.
     targets: Targets,
     /// When [`Set::Results`] was last full.
     results_overflow: Option<Duration>,
@@ -79,9 +79,11 @@ pub(crate) struct Kernel {
     changes: Changes,
     /// The cached network configuration.
     network: Option<Network>,
+    /// Reads the kernel's ARP and NDP table.
     neighbors: rtnetlink::Socket,
     /// Tells the peers about this node's idle flows, in the background.
     replayer: Replayer,
+    /// When the next full audit is due.
     audit_at: Duration,
     /// The peers' states. A change interrupts an audit, which would otherwise delay the removal of a dead node.
     peers: watch::Receiver<Peers>,
@@ -167,12 +169,14 @@ impl Kernel {
 
 impl Backend for Kernel {
     fn discover(&mut self) -> io::Result<Network> {
-        // The kernel reports a lost carrier up to a second late, but the peers' silence shows it sooner.
+        // Read everything again after a netlink notification, and also while a peer is silent. The silence may mean
+        // that this node has lost its carrier, which the kernel reports up to a second late.
         let is_steady = |state: &PeerState| matches!(state, PeerState::Up | PeerState::Absent);
         let has_changed =
             self.changes.take(clock::boottime()) || !self.peers.borrow().values().all(is_steady);
         self.qdiscs.check(has_changed);
         let network = match self.network.take() {
+            // Reread only what can change without a notification.
             Some(known) if !has_changed => host::refresh(self.family, known),
             _ => host::discover(self.family)?,
         };
@@ -204,6 +208,7 @@ impl Backend for Kernel {
 
     fn apply(&mut self, steering: Steering<'_>) -> Result<bool> {
         if let Err(error) = self.apply_ingress(steering) {
+            // Leave the old steering rules in force, but stop renewing their permits.
             self.steering.abandon();
             return Err(error);
         }
@@ -212,6 +217,7 @@ impl Backend for Kernel {
     }
 
     fn renew(&mut self) -> Result<()> {
+        // Forget the endpoints that are no longer probed.
         self.targets.age();
         // The permits are renewed even if the probe rules fail.
         let probes_result = self.apply_targets();
@@ -225,7 +231,8 @@ impl Backend for Kernel {
 
     fn verify(&mut self) -> bool {
         let started = clock::boottime();
-        // Between audits, only check that the table still exists. That is cheap, and catches a firewall's reload.
+        // Between audits, only check that a permit, and therefore the table, still exists. That is cheap, and
+        // catches a firewall's reload.
         if started < self.audit_at && !self.steering.keys(Set::Permit(Permit::Established)).is_empty() {
             return true;
         }
@@ -249,9 +256,9 @@ impl Backend for Kernel {
     }
 
     fn abandon(&mut self) {
-        // The node has lost its address, so its rules will get no heartbeats from any proxy. Such rules assume that the
-        // peers may be dead, and keep all new flows of the ports with a local pod, which `Set::Hosted` lists. Emptying
-        // the set prevents that. The flush fails harmlessly if there are no rules.
+        // The node has lost its address, so no heartbeat will reach its rules. The rules would conclude that the
+        // peers may be dead, and send every new flow to a local pod. They do so only for the ports in
+        // `Set::Hosted`, so empty that set. The flush fails harmlessly if there are no rules.
         let _ = self.steering.flush(Set::Hosted);
         for table in [&mut self.steering, &mut self.probes, &mut self.ingress] {
             table.abandon();
@@ -260,7 +267,8 @@ impl Backend for Kernel {
 
     fn send(&mut self, probe: &Probe) -> Result<(), SendError> {
         let node = self.host.as_ref().ok_or(SendError::Other)?.address;
-        // `fq` drops forwarded packets because of their timestamps. A probe has none, and would wrongly succeed.
+        // The `fq` qdisc is dropping clients' forwarded packets because of their timestamps. A probe through a peer
+        // has no timestamp and would pass, so report the failure without sending it.
         if self.qdiscs.is_dropping() && probe.via != node {
             return Err(SendError::Filtered);
         }
@@ -298,12 +306,16 @@ impl Backend for Kernel {
         let keys = self.steering.keys(Set::Overflows);
         let sets = Set::BOUNDED.into_iter().zip(0_u32..);
         let sets = sets.map(|(set, number)| (set, keys.contains(&number.to_ne_bytes().into())));
-        let is_recent = |at| Some(clock::boottime() - at) < Set::Overflows.timeout();
+        let is_recent = |at: Duration| {
+            let age = clock::boottime() - at;
+            Set::Overflows.timeout().is_some_and(|timeout| age < timeout)
+        };
         let all = sets.chain([(Set::Results, self.results_overflow.is_some_and(is_recent))]);
         all.map(|(set, is_full)| (set.to_string(), is_full)).collect()
     }
 
     fn traffic(&mut self) -> Traffic {
+        // The clients that a local pod has lately replied to. A `Subject` is a client with a VIP and port.
         let served = self.steering.keys(Set::Served);
         let served = BTreeSet::from_iter(
             served
@@ -311,9 +323,9 @@ impl Backend for Kernel {
                 .filter_map(|key| set::subject(table_family(self.family), key)),
         );
         let retried = self.flows(Set::Retries, Duration::from_secs(1));
-        // Find the clients that still send while their replies wait for ARP or NDP. A served UDP client has just sent a
-        // request, and so has a client that repeats its SYN. A served TCP client may not have: a pod also repeats its
-        // SYN-ACK to a client that has vanished.
+        // Find the clients that are certainly present: UDP clients that were just served, and TCP clients that
+        // repeat their SYN. A TCP reply proves nothing, because a pod also repeats its SYN-ACK to a client that has
+        // vanished.
         let udp = served
             .iter()
             .copied()
@@ -330,6 +342,7 @@ impl Backend for Kernel {
     }
 
     fn failed_connections(&mut self) -> BTreeSet<Flow> {
+        // `Attempts` has the flows without a reply so far, and `Refusals` those whose SYN got a reset.
         let mut flows = self.flows(Set::Attempts, PROMPT_REPLY);
         flows.retain(|flow| flow.frontend.protocol == Protocol::Tcp);
         flows.append(&mut self.flows(Set::Refusals, Duration::ZERO));
@@ -341,12 +354,14 @@ impl Backend for Kernel {
     }
 
     fn hears_current_proxy(&mut self) -> bool {
-        // The rules record such heartbeats under the ID of an address that no node has.
+        // A proxy is current if its API watches work. The rules record the heartbeats of all current peers under
+        // one key, the ID of a dummy address.
         let key = node_id(dummy_address(self.family)).to_ne_bytes();
         self.steering.keys(Set::Heartbeats).contains(&key.into())
     }
 
     fn has_strays(&mut self) -> bool {
+        // Strays are segments of unknown connections that arrived while no peer answered.
         !self.steering.keys(Set::Strays).is_empty()
     }
 

@@ -101,6 +101,7 @@ pub(crate) fn run_source<S: Source>(
     open_source: impl Future<Output = anyhow::Result<S>>,
 ) -> anyhow::Result<()> {
     let prepared = prepare(settings, open_source)?;
+    // Lock the program's code in RAM. This needs `IPC_LOCK`, which is dropped next.
     ferrolb_runtime::memory::lock_code();
     // Must precede the first thread, which would keep its privileges.
     let dropped = match S::ROLE {
@@ -126,6 +127,8 @@ fn prepare<S: Source>(
     open_source: impl Future<Output = anyhow::Result<S>>,
 ) -> anyhow::Result<Prepared<S>> {
     let (key_file, keys) = KeyFile::read(settings.key_file.clone(), &settings.key_advice)?;
+    // Open the packet sockets for all future interfaces now, while the process has the privilege. `listens` are the
+    // kinds of socket that each interface needs.
     let listens = Listen::needed(settings.answers_pings, settings.checks_addresses);
     let sockets = SocketPool::open_for(settings.max_interfaces, listens.count())?;
     let gossip = BoundGossip::bind(settings.gossip_bind)?;
@@ -206,6 +209,7 @@ fn start<S: Source>(
     let handover_delay = watch::Sender::new(S::ROLE.handover_delay());
     let frames = Frames::listen_as(ether_type, &sockets).context("binding the Ethernet gossip socket")?;
     let (key_sender, keys) = watch::channel(keys);
+    // Whether the service proxy's health check fails.
     let is_unhealthy = watch::Sender::new(false);
     let (finish, finish_requested) = shutdown::channel();
     let parts = Parts {
@@ -222,6 +226,7 @@ fn start<S: Source>(
         handover_delay,
         finish: finish_requested,
     };
+    // Create the components and the channels between them.
     let Components {
         protocol,
         announcer,
@@ -243,6 +248,7 @@ fn start<S: Source>(
         // These tasks must keep running through the handover, so their supervisor gets no shutdown request.
         let (_never, unrequested) = shutdown::channel();
         let mut supervisor = Supervisor::new();
+        // An empty `match` marks a task that never returns.
         supervisor.spawn(
             "key file",
             async move { match key_file.follow(key_sender).await {} },

@@ -151,7 +151,8 @@ impl Conditions {
     }
 
     fn absorb_leases(&mut self, change: Change<ProxyLease>, now: Duration) {
-        // Proxies cannot renew during an API server outage, so their timeouts restart after it.
+        // This change follows a failure of the watch. Proxies cannot renew during an API server outage, so restart
+        // their timeouts.
         if self.leases.is_outdated() {
             for renewal in self.renewals.values_mut() {
                 renewal.seen_at = now;
@@ -215,6 +216,7 @@ impl Conditions {
             let written = status.written.as_deref();
             let entry = if self.is_enabled && !status.vips.is_empty() {
                 let verdict = self.verdict(key, &status.vips, now)?;
+                // Skip the Service if its condition already says this.
                 let updated = verdict.update(written, &wall)?;
                 json!(updated)
             } else {

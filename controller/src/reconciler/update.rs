@@ -65,7 +65,8 @@ pub(crate) enum Update {
 pub(crate) struct CachedService {
     /// The fields that the allocator reads, and the load balancer class.
     pub(crate) known: KnownService,
-    /// `spec.externalIPs` and the addresses that an annotation remembers, which guide allocation.
+    /// Addresses that guide allocation: `spec.externalIPs`, which other Services must not get automatically, and
+    /// the Service's former addresses, which an annotation records so that it can get them back.
     pub(super) hints: Option<Box<ServiceHints>>,
     /// The `Announced` condition, which exists only while an address is not announced.
     pub(super) announced: Option<Box<Condition>>,
@@ -73,8 +74,15 @@ pub(crate) struct CachedService {
     pub(super) exported: Box<[ServiceCondition]>,
     /// Whether the Service has source ranges or session affinity.
     pub(super) source_rules: SourceRules,
-    /// The TCP ports that differ from their target.
-    target_ports: Box<[(i32, IntOrString)]>,
+    /// The TCP ports whose `targetPort` differs from their `port`. The message about a closed port names its
+    /// target.
+    target_ports: Box<[PortMapping]>,
+}
+
+#[derive(Debug, PartialEq)]
+struct PortMapping {
+    port: i32,
+    target: IntOrString,
 }
 
 #[derive(Debug, PartialEq)]
@@ -125,6 +133,7 @@ pub(crate) struct CachedClaim {
 
 impl CachedService {
     pub(crate) fn new(object: &Service, classes: &Classes) -> Self {
+        // Extract the allocator's view of the Service, together with its load balancer class.
         let known = classes.know(object);
         let hints = service::hints(object, &known.service);
         let announced = project::condition(object, SERVICE_ANNOUNCED);
@@ -139,14 +148,17 @@ impl CachedService {
             source_rules: SourceRules::of_service(object),
             target_ports: targets
                 .filter(|(port, target)| *target != IntOrString::Int(*port))
+                .map(|(port, target)| PortMapping { port, target })
                 .collect(),
         }
     }
 
+    /// The number or name of the pods' port behind a TCP port of the Service.
     pub(super) fn target_port(&self, port: i32) -> String {
-        match self.target_ports.iter().find(|(number, _)| *number == port) {
-            Some((_, IntOrString::Int(number))) => number.to_string(),
-            Some((_, IntOrString::String(name))) => name.clone(),
+        let mapping = self.target_ports.iter().find(|mapping| mapping.port == port);
+        match mapping.map(|mapping| &mapping.target) {
+            Some(IntOrString::Int(number)) => number.to_string(),
+            Some(IntOrString::String(name)) => name.clone(),
             None => port.to_string(),
         }
     }
@@ -303,8 +315,8 @@ fn exported_conditions(service: &Service) -> Box<[ServiceCondition]> {
     };
     let mut exported = Vec::new();
     exported.extend(find("Renumbered", SERVICE_RENUMBERED, "True"));
-    // The condition reports a fault of the owner's proxy even if the Service has opted out of the datapath.
-    // Such a Service must not raise an alert.
+    // Export the Datapath condition only for Services that use the datapath. One that has opted out can have the
+    // condition too, if its owner's proxy fails, but must not raise an alert.
     let annotations = service.metadata.annotations.as_ref();
     if annotations.is_none_or(datapath::is_enabled) {
         exported.extend(find("Datapath", datapath::CONDITION, "False"));

@@ -31,6 +31,7 @@ use crate::reason::Reason;
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
     cases: BTreeMap<Check, Case>,
+    /// Cycles through the VIPs, a few per round, for their routine checks.
     rotation: Rotation,
     /// The checks of the current round.
     running: BTreeMap<Check, ProbeSet>,
@@ -39,7 +40,7 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    /// One finding per VIP. If both stages have one, `Resolve` wins, unless only `Connect` is conclusive.
+    /// One finding per VIP. Of two, a conclusive one is preferred, and then the one of the `Resolve` stage.
     pub(super) fn findings(&self) -> BTreeMap<IpAddr, &Finding> {
         let mut findings = BTreeMap::new();
         // A VIP's `Resolve` check sorts before its `Connect` check.
@@ -103,6 +104,8 @@ impl Rounds {
     fn start_reviews(&mut self, ownership: &Ownership) {
         let mut budget = ReviewBudget::new(self.filtered_networks(ownership));
         for check in self.checks_under_review() {
+            // ARP and NDP probes reach the whole network, so they are limited per network. The other checks share a
+            // limit on connections.
             let is_admitted = match network_of(check, ownership) {
                 Some(network) if check.stage == Stage::Resolve => budget.admit_resolution(network),
                 _ => budget.has_connections_left(),
@@ -148,12 +151,14 @@ impl Rounds {
         let owned = &ownership.plan().announcements;
         let failed = self.failed().map(|check| check.vip);
         let moved = BTreeSet::from_iter(failed.filter(|vip| !owned.contains_key(vip)));
+        // The lowest VIP of either kind from the bound `start` on.
         let first_from = |start| {
             let first_owned = owned.range((start, Unbounded)).next().map(|(vip, _)| *vip);
             let first_moved = moved.range((start, Unbounded)).next().copied();
             first_owned.into_iter().chain(first_moved).min()
         };
         let claims = ownership.cluster_state().claims.len();
+        // The number of rounds in which every VIP gets one turn.
         let rounds = pacing::rounds_per_cycle(claims, ownership.conflict_lifetime());
         self.rotation
             .next_vips(owned.len() + moved.len(), rounds, first_from)
@@ -173,6 +178,7 @@ impl Rounds {
             }
             return probes;
         };
+        // The case decides how much to probe. The hash tells it whether the VIP's ports or pods have changed.
         match case.resume(runnable.target_hash()) {
             Scope::Full => {
                 let extent = if case.needs_comparison() {
@@ -219,6 +225,7 @@ impl Rounds {
 
     /// Judges the current round. Returns the VIPs that did not resolve, or for which another host answered.
     pub(super) fn finish(&mut self, ownership: &Ownership) -> Vec<WrongReply> {
+        // On a network where one VIP is known not to resolve, one round confirms the same failure of another.
         let filtered = self.filtered_networks(ownership);
         let mut wrong_replies = Vec::new();
         for (check, probes) in std::mem::take(&mut self.running) {

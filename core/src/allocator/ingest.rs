@@ -62,7 +62,7 @@ impl Allocator {
         let table = self.ipam.table();
         let known = self.ipam.services().get(&service.key).map(|entry| &entry.service);
         if known.is_some_and(|known| known.uid == service.uid && known.request != service.request) {
-            // The edit may have fixed the reason for which the API server rejected the Service's claims.
+            // Retry rejected writes of the Service's claims at once, because the edit may have fixed the cause.
             for address in table.addresses_of(&service.key) {
                 self.claims.desired_changed(address);
             }
@@ -94,6 +94,7 @@ impl Allocator {
         let before = self.claim_version(address).cloned();
         self.apply_claim(claim);
         if self.claim_version(address) != before.as_ref() {
+            // The claim must not be released until the watch has delivered this version too.
             self.claims.await_watch(address);
         }
     }
@@ -113,14 +114,14 @@ impl Allocator {
     /// one.
     pub(super) fn delete_watched_claim(&mut self, address: IpAddr, uid: Option<&Uid>) {
         self.claims.remove_tombstone(address);
-        if self.claim_uid(address, uid).is_some() {
+        if self.matching_claim_uid(address, uid).is_some() {
             self.replace_claim(address, None);
         }
     }
 
     /// Removes a claim that an API response reports as gone, unless the watch did so first.
     pub(super) fn delete_missing_claim(&mut self, address: IpAddr, uid: Option<&Uid>) {
-        if let Some(uid) = self.claim_uid(address, uid).cloned() {
+        if let Some(uid) = self.matching_claim_uid(address, uid).cloned() {
             self.claims.add_tombstone(address, uid);
             self.replace_claim(address, None);
         }
@@ -138,7 +139,8 @@ impl Allocator {
         let before = previous.as_deref();
         let after = claim.as_deref();
         self.pools.observe_claim(before, after, &mut self.queue);
-        // The previous leader reported the conflicts that exist at startup.
+        // Publish an Event if the status shows a new address conflict. Conflicts that exist at startup were already
+        // reported by the previous leader.
         if self.ipam.is_synced()
             && let Some(after) = after
         {
@@ -152,8 +154,8 @@ impl Allocator {
         let affected = self.ipam.set_claim(address, claim.as_ref());
         self.enqueue_changes();
         self.claims.observe(address, before, self.ipam.table());
-        // If another client removed a holder from the claim, and the watch does not have that Service, this is
-        // the last reference to it. Queue a read to find out whether the Service needs cleanup.
+        // A Service that was removed from the claim may also be missing from the watch, and would then be
+        // forgotten. `track_if_departed` queues a read of such a Service, to find out whether it needs cleanup.
         for holder in before.into_iter().flat_map(|claim| &claim.spec.holders) {
             if after.is_none_or(|claim| !claim.names(&holder.service)) {
                 self.services
@@ -170,8 +172,8 @@ impl Allocator {
         self.ipam.claim(address).map(|claim| &claim.resource_version)
     }
 
-    /// The UID of the stored claim, unless a different one is expected.
-    fn claim_uid(&self, address: IpAddr, expected: Option<&Uid>) -> Option<&Uid> {
+    /// The UID of the stored claim, if it equals `expected`. Without `expected`, any stored claim matches.
+    fn matching_claim_uid(&self, address: IpAddr, expected: Option<&Uid>) -> Option<&Uid> {
         let uid = &self.ipam.claim(address)?.uid;
         expected.is_none_or(|expected| expected == uid).then_some(uid)
     }
@@ -184,10 +186,13 @@ impl Allocator {
                 Change::Service(key) => self.queue.push(Task::Service(key)),
                 Change::Address(address) => self.queue.push(Task::Claim(address)),
                 Change::Pool(name) => self.queue.push(Task::Pool(name)),
+                // `desired_changed` lets a rejected write be retried at once, because its content is new.
                 Change::Decision(key) => {
                     self.services.desired_changed(&key);
                     self.queue.push(Task::Service(key));
                 }
+                // Time limits for a Service that waits for its pool to be restored, or for the Services that share
+                // its address to get the same edit.
                 Change::AwaitsPool(key) => self.queue.push(Task::RestoreTimeout(key)),
                 Change::AwaitsSharers(key, end) => {
                     self.queue.schedule(Task::SharingConflictTimeout(key), end);

@@ -21,16 +21,21 @@ pub(super) fn check(kind: &str, annotations: &BTreeMap<String, String>) -> Vec<W
     let unknown = annotations.iter().filter(|(key, _)| !is_known(key));
     let warnings = unknown.filter_map(|(key, value)| {
         let (prefix, _) = split(key);
-        let is_ours = prefix == GROUP;
+        let has_our_prefix = prefix == GROUP;
         let advice = match suggest(key, &known) {
-            Some(ours) if is_ours || !annotations.contains_key(ours) => format!("Use {ours}"),
-            None if is_ours => {
+            // A misspelled `ferrolb.io` key.
+            Some(intended) if has_our_prefix => format!("Use {intended}"),
+            // Another prefix, on an object that already has the right key too.
+            Some(intended) if annotations.contains_key(intended) => return None,
+            Some(intended) => format!("Use {intended}"),
+            // A `ferrolb.io` key that resembles no known one.
+            None if has_our_prefix => {
                 let mut ours: Vec<&str> = known.iter().map(|(_, ours)| *ours).collect();
                 ours.dedup();
                 format!("Supported {kind} annotations: {}", ours.join(", "))
             }
-            // The key is another project's, and either unrelated or already accompanied by our equivalent.
-            Some(_) | None => return None,
+            // An unrelated key of another project.
+            None => return None,
         };
         Some(Warning {
             reason: Reason::UnknownAnnotation.as_str(),

@@ -31,7 +31,7 @@ pub(super) fn check(snapshot: &Snapshot, placement: &Placement<'_>) -> Vec<Findi
     let mut findings = Vec::new();
     let mut seen = BTreeSet::new();
     for address in snapshot.claims.keys() {
-        if let Some(finding) = of_replies(snapshot, placement, *address)
+        if let Some(finding) = check_pool_gateway(snapshot, placement, *address)
             && seen.insert((finding.object.clone(), address.is_ipv4()))
         {
             findings.push(finding);
@@ -43,11 +43,11 @@ pub(super) fn check(snapshot: &Snapshot, placement: &Placement<'_>) -> Vec<Findi
     };
     for family in Family::ALL {
         let addresses = Vec::from_iter(addresses_of(family));
-        findings.extend(of_default_routes(snapshot, placement, &addresses));
+        findings.extend(check_missing_default_routes(snapshot, placement, &addresses));
     }
     for family in Family::ALL {
         for node in snapshot.nodes.keys() {
-            findings.extend(of_preferred_route(
+            findings.extend(check_preferred_route(
                 snapshot,
                 placement,
                 node,
@@ -56,14 +56,14 @@ pub(super) fn check(snapshot: &Snapshot, placement: &Placement<'_>) -> Vec<Findi
         }
     }
     for node in snapshot.nodes.keys() {
-        findings.extend(of_own_replies(snapshot, node));
+        findings.extend(check_node_address_replies(snapshot, node));
     }
     findings
 }
 
 /// Reports a node that receives requests for one of the `addresses` on its main link, which has a default route,
 /// but whose kernel prefers the default route of another link.
-fn of_preferred_route(
+fn check_preferred_route(
     snapshot: &Snapshot,
     placement: &Placement<'_>,
     node: &str,
@@ -90,7 +90,7 @@ fn of_preferred_route(
         let is_same_lan = all_links
             .iter()
             .any(|other| other.name == *preferred_link && other.shares_lan(link, family));
-        // Without the datapath, only a candidate ever replies.
+        // Without the datapath, only the owner replies. A node with an obstacle can never become the owner.
         let never_replies = !report.settings.datapath && placement.obstacle(address, node).is_some();
         if uses_pool_gateway || is_same_lan || never_replies {
             return None;
@@ -107,7 +107,8 @@ fn of_preferred_route(
     Some(Finding::new(Reason::AsymmetricReplies, format!("Node {node}"), message).with_fix(fix))
 }
 
-/// Why replies may not reach clients behind the router. With the datapath, other nodes reply too.
+/// The first reason why replies from `address` may not reach clients behind the router. The replies come from its
+/// owner or, with the datapath, from any node.
 pub(crate) fn of_return_path(
     snapshot: &Snapshot,
     placement: &Placement<'_>,
@@ -124,21 +125,22 @@ pub(crate) fn of_return_path(
     }
     replying
         .into_iter()
-        .find_map(|node| of_preferred_route(snapshot, placement, node, [address]))
+        .find_map(|node| check_preferred_route(snapshot, placement, node, [address]))
         .or_else(|| {
-            of_default_routes(snapshot, placement, &[address])
+            check_missing_default_routes(snapshot, placement, &[address])
                 .into_iter()
                 .find(|finding| finding.severity == Severity::Error)
         })
-        .or_else(|| of_replies(snapshot, placement, address))
+        .or_else(|| check_pool_gateway(snapshot, placement, address))
 }
 
 /// Reports asymmetric replies from the node's own address.
-fn of_own_replies(snapshot: &Snapshot, node: &str) -> Option<Finding> {
+fn check_node_address_replies(snapshot: &Snapshot, node: &str) -> Option<Finding> {
+    // The subnets to which the node replies directly instead of through the router.
     let subnets = &snapshot.node_states.current.get(node)?.network.direct_replies;
+    let first_subnet = subnets.first()?;
     let fix = format!(
-        "On the node, run `ip route add default via MAIN_ROUTER table 30` and `ip rule add from MAIN_SUBNET to {} table 30 priority 1030`, with -6 for IPv6. docs/vlans.md shows how to make that permanent.",
-        subnets.first()?
+        "On the node, run `ip route add default via MAIN_ROUTER table 30` and `ip rule add from MAIN_SUBNET to {first_subnet} table 30 priority 1030`, with -6 for IPv6. docs/vlans.md shows how to make that permanent."
     );
     let message = format!(
         "Clients in {} reach the node's own address through the router, but the node replies directly. A stateful router then drops their connections to ssh and the API server.",
@@ -149,7 +151,11 @@ fn of_own_replies(snapshot: &Snapshot, node: &str) -> Option<Finding> {
 
 /// Reports the nodes that lack a default route for the `addresses`, which must be of one family. The finding is an
 /// error if the node still owns one of them.
-fn of_default_routes(snapshot: &Snapshot, placement: &Placement<'_>, addresses: &[IpAddr]) -> Vec<Finding> {
+fn check_missing_default_routes(
+    snapshot: &Snapshot,
+    placement: &Placement<'_>,
+    addresses: &[IpAddr],
+) -> Vec<Finding> {
     let of_node = |node: &String| {
         let family = Family::of(*addresses.first()?);
         let link = placement.unrouted_link(family, node)?;
@@ -178,8 +184,8 @@ fn of_default_routes(snapshot: &Snapshot, placement: &Placement<'_>, addresses: 
 /// The network problems of one address, with its owner's faults, and the faults of other nodes that concern its
 /// network or gateway.
 pub(crate) fn of_address(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr) -> Vec<Finding> {
-    let mut findings = Vec::from_iter(of_replies(snapshot, placement, address));
-    findings.extend(of_default_routes(snapshot, placement, &[address]));
+    let mut findings = Vec::from_iter(check_pool_gateway(snapshot, placement, address));
+    findings.extend(check_missing_default_routes(snapshot, placement, &[address]));
     let pool = snapshot
         .claims
         .get(&address)
@@ -196,7 +202,7 @@ pub(crate) fn of_address(snapshot: &Snapshot, placement: &Placement<'_>, address
                 .is_some_and(|text| finding.message.contains(text)),
             _ => snapshot.owner(address) == Some(node),
         };
-        findings.extend(of_preferred_route(snapshot, placement, node, [address]));
+        findings.extend(check_preferred_route(snapshot, placement, node, [address]));
         findings.extend(nodes::of_node(snapshot, node).into_iter().filter(applies));
     }
     findings
@@ -259,12 +265,13 @@ fn describe_router_bypass(
 }
 
 /// Reports a pool that needs a gateway for symmetric replies, or whose gateway has no effect.
-fn of_replies(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr) -> Option<Finding> {
+fn check_pool_gateway(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr) -> Option<Finding> {
     let pool = snapshot.claims.get(&address)?.spec.pool.as_ref()?;
     let object = format!("AddressPool {pool}");
     let owner = snapshot.owner(address)?;
     let family = Family::of(address);
     let report = snapshot.node_states.current.get(owner)?;
+    // The owner's link to the VIP's network, and all the owner's links.
     let links = placement.network_link(address, owner);
     let Some(gateway) = gateway(snapshot, address) else {
         // Without a gateway, replies follow the owner's routing table. They can leave by a default route on another
@@ -276,23 +283,22 @@ fn of_replies(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr) -
         let others = Vec::from_iter(
             defaults.filter(|other| other.index != link.index && !other.shares_lan(link, family)),
         );
-        let message = format!(
-            "Requests for {address} arrive on {} of {owner}, but replies to clients on other networks can leave by {}, which has a default route. A router that filters by interface drops them.",
-            link.name,
-            list(others.iter().map(|other| &other.name))
-        );
         let is_main = report
             .network
             .interfaces
             .iter()
             .any(|reported| reported.name == link.name && reported.internal_ip.is_some());
-        // A main link that has its own default route is left to `of_preferred_route`.
+        // A main link that has its own default route is left to `check_preferred_route`.
         let is_main_uplink = is_main && link.default_routes.contains(&family);
-        let is_symmetric = others.is_empty() || is_main_uplink;
-        let message = if is_symmetric {
+        let is_default_route_fine = others.is_empty() || is_main_uplink;
+        let message = if is_default_route_fine {
             describe_router_bypass(snapshot, address, link, all_links)?
         } else {
-            message
+            format!(
+                "Requests for {address} arrive on {} of {owner}, but replies to clients on other networks can leave by {}, which has a default route. A router that filters by interface drops them.",
+                link.name,
+                list(others.iter().map(|other| &other.name))
+            )
         };
         return Some(Finding::new(Reason::AsymmetricReplies, object, message));
     };
@@ -304,19 +310,20 @@ fn of_replies(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr) -
             format!("{gateway} in spec.gateways has no effect, because {cause}."),
         )
     };
-    match links.filter(|(link, _)| contains(link, address)) {
-        _ if !report.settings.datapath => {
-            Some(unused("the datapath is off").with_fix("Set the chart value datapath.enabled to true."))
-        }
-        None => Some(unused(&format!(
-            "{owner} has no address in the subnet of {address}"
-        ))),
-        Some((link, _)) if contains(link, gateway) || is_link_local(gateway) => None,
-        Some((link, _)) => {
-            let subnet = subnet::smallest(link.addresses.iter().copied(), address)?;
-            Some(unused(&format!("it is outside the pool's network {subnet}")))
-        }
+    if !report.settings.datapath {
+        return Some(unused("the datapath is off").with_fix("Set the chart value datapath.enabled to true."));
     }
+    let Some((link, _)) = links.filter(|(link, _)| contains(link, address)) else {
+        return Some(unused(&format!(
+            "{owner} has no address in the subnet of {address}"
+        )));
+    };
+    let is_gateway_on_link = contains(link, gateway) || is_link_local(gateway);
+    if is_gateway_on_link {
+        return None;
+    }
+    let subnet = subnet::smallest(link.addresses.iter().copied(), address)?;
+    Some(unused(&format!("it is outside the pool's network {subnet}")))
 }
 
 #[cfg(test)]

@@ -101,6 +101,9 @@ impl LocalNode {
         let has_vip = |matches: &dyn Fn(IpAddr) -> bool| cluster.vips(family).any(matches);
         let members = cluster.members(family);
         let own = members.iter().find(|member| member.name == config.node);
+        // Choose the address that this node should use. If it differs from the Node's, publish it as the
+        // substitute. `build_host` goes on using the address in `members` until the Lease has come back through the
+        // watch.
         let listed = cluster.listed_address(&config.node, family);
         let last_link = self.host.as_ref().map(|host| host.primary.index);
         let in_use = own.map(|own| own.address);

@@ -69,8 +69,8 @@ impl Replication {
             self.state = State::Gap;
         } else if self.state == State::Gap {
             self.state = State::CatchingUp(now + CATCH_UP);
-            // The next update then takes every port as changed, and replays it. The peers need that too: they may have
-            // missed this node's notices, or have run a version that ignores those about clients.
+            // The peers may have missed this node's notices as well. Forgetting the ports makes the next `update`
+            // replay them all.
             self.ports.clear();
         }
         self.state != State::Complete

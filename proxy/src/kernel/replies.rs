@@ -92,6 +92,7 @@ impl ReplyRouting {
             return self.remove();
         }
         self.is_installed = true;
+        // The routes and routing rules. They depend on whether each interface has a strict reverse path filter.
         let entries = replies::routing(exits, routing::is_strict);
         self.routing
             .apply(&self.socket, &entries)

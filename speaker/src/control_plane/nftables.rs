@@ -63,10 +63,14 @@ const PREROUTING: BaseChain = BaseChain::nat("prerouting", PreRouting, -90);
 /// Each set with its capacity and the timeout of its elements. The capacities are such that one client, at its rate
 /// limit, fills less than half of a set.
 const SETS: [(Set, u32, Duration); 6] = [
+    // The clients and ports that the node's firewall has accepted.
     (ADMITTED, 1 << 18, Duration::from_secs(3_600)),
+    // The connections that wait for the previous owner.
     (WAITING, 1 << 14, Duration::from_secs(60)),
+    // The relayed data segments, and the most recent of them.
     (RELAYED, 1 << 14, Duration::from_secs(60)),
     (JUST_RELAYED, 1 << 14, Duration::from_secs(3)),
+    // The token buckets that limit how fast each client fills the sets above.
     (ADMISSION_QUOTAS, 1 << 18, Duration::from_secs(60)),
     (SEGMENT_QUOTAS, 1 << 14, Duration::from_secs(60)),
 ];
@@ -127,16 +131,17 @@ impl Table {
                 format!("cannot open a raw socket for {vip}; it needs the capability NET_RAW")
             })?,
             vip,
-            forwarding: Some(Forwarding::Dup),
+            forwarding: None,
             installed: None,
         };
         // Try `nft_dup`, then `xt_TEE`, and finally do without relaying.
-        for fallback in [Some(Forwarding::Tee), None] {
+        for forwarding in [Forwarding::Dup, Forwarding::Tee] {
+            table.forwarding = Some(forwarding);
             if table.declare(ports).is_ok() {
                 return Ok(table);
             }
-            table.forwarding = fallback;
         }
+        table.forwarding = None;
         table.declare(ports).map_err(|error| explain(vip, &error))?;
         tracing::warn!(
             event = "forwarding_unsupported",
@@ -195,7 +200,8 @@ impl Table {
         Ok(())
     }
 
-    /// Creates [`PERSISTENT_TABLE`], unless it exists. Its only rule has no effect.
+    /// Creates [`PERSISTENT_TABLE`], unless it exists. Its only rule reads a packet's conntrack state and does
+    /// nothing else, which is enough to keep conntrack on.
     pub(super) fn keep_nat(&self) -> io::Result<()> {
         let attributes = vec![TableAttribute::Name(PERSISTENT_TABLE.to_owned())];
         let table = TableMessage { attributes };
@@ -223,6 +229,7 @@ impl Table {
         let mut commands = vec![(Message::NewTable(TableMessage { attributes }), NLM_F_CREATE)];
         commands.extend(CHAINS.map(|(_, chain)| new_chain(NAME, chain)));
         commands.extend(SETS.map(|(set, size, timeout)| new_set(Family::of(self.vip), set, size, timeout)));
+        // The samples use placeholder values. Rules differ with and without a relay, so both are tried.
         for relay in [
             None,
             Some(Relay {
@@ -289,6 +296,7 @@ impl Table {
 /// connection's segments would be neither relayed nor reset.
 fn forget_stale(vip: IpAddr) {
     let is_stale = |entry: &conntrack::Entry| {
+        // `server` is the original destination, and `endpoint` the destination after NAT.
         let is_untranslated = entry.endpoint == entry.server && !entry.status.contains(Status::SeenReply);
         entry.server.ip() == vip && (is_untranslated || entry.is_closed())
     };

@@ -121,6 +121,7 @@ impl Status {
 
     fn update_health(&mut self, is_healthy: bool) {
         self.healthy.set(is_healthy.into());
+        // Before the first check has ended, the API server counts as unhealthy without an error. Do not log that.
         let is_unchecked = self.is_healthy.is_none() && !is_healthy && self.last_error.is_none();
         if is_unchecked || self.is_healthy == Some(is_healthy) {
             return;

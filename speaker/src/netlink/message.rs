@@ -61,7 +61,7 @@ impl NetlinkSerializable for Message {
     }
 }
 
-/// Decodes the attributes that `reduce` reads.
+/// Decodes only a link's MAC address, name, master, carrier count and port kind.
 fn decode_link(header: &NetlinkHeader, payload: &[u8]) -> Result<Option<RouteNetlinkMessage>, DecodeError> {
     let (fixed, attributes) = payload
         .split_at_checked(LINK_HEADER)

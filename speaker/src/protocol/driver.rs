@@ -49,8 +49,8 @@ use crate::watchdog::StallDetector;
 /// Minimum time between claim status reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Reports are at least this many times their build time apart. Each covers all VIPs, which is slow with 10,000.
-const REPORT_SHARE: u32 = 10;
+/// A report that took 5 ms to build delays the next one to 50 ms. Each covers all VIPs, which is slow with 10,000.
+const REPORT_BACKOFF_FACTOR: u32 = 10;
 
 /// Minimum time between repetitions of a warning. Any host that reaches the gossip port can trigger some of them.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
@@ -76,9 +76,11 @@ pub(super) struct Driver<'a> {
     ports: &'a mut Ports,
     /// The latest cluster state, interfaces and proxy health.
     inputs: &'a mut Inputs,
+    /// Works out which claims need a new status.
     reporter: &'a mut Reporter,
     speaker: Speaker,
     stalls: StallDetector,
+    /// Turns events and state into logs and metrics.
     telemetry: Telemetry,
     /// Collects what the NodeState shows about this node.
     observer: Observer,
@@ -88,7 +90,7 @@ pub(super) struct Driver<'a> {
     /// When the next report is due; `None` if nothing changed.
     report_at: Option<Time>,
     /// The earliest time for the next report.
-    report_after: Time,
+    report_not_before: Time,
     /// The election's change counter when a report was last scheduled.
     revision: Option<u64>,
     /// The last pause that the speaker knows of.
@@ -113,6 +115,7 @@ impl<'a> Driver<'a> {
             // Without an API server, only the owner knows that a move was requested, so its peers must believe it.
             speaker.trust_requested_moves();
         }
+        // Enable the address check, in which speakers test each other's VIPs.
         if let Some(socket) = &ports.check_socket {
             socket.attach(now(), &mut speaker);
         }
@@ -128,7 +131,7 @@ impl<'a> Driver<'a> {
             reporter,
             neighbors: Neighbors::default(),
             report_at: None,
-            report_after: Time::ZERO,
+            report_not_before: Time::ZERO,
             revision: None,
             last_pause: None,
             is_draining: false,
@@ -141,7 +144,9 @@ impl<'a> Driver<'a> {
         self.inputs
             .set_proxy_health(*self.ports.is_proxy_unhealthy.borrow_and_update());
         self.update_cluster_state();
+        // A new speaker must be told the state of the BGP sessions, even if it has not changed.
         self.ports.routing.mark_changed();
+        // The channels that seldom change are merged into one stream, which is cheaper to wait on.
         let mut rare = wake::rare_inputs(self.ports);
         loop {
             self.turn().await;
@@ -163,13 +168,15 @@ impl<'a> Driver<'a> {
                 }
                 Wake::Interfaces => {
                     let interfaces = self.ports.interfaces.borrow_and_update().clone();
+                    // The interfaces on which the announcer has no working sockets.
                     let unserved = self.ports.unserved.borrow_and_update().clone();
                     self.inputs.set_interfaces(interfaces, unserved);
                     self.update_cluster_state();
                 }
                 Wake::Proxy => {
                     let is_unhealthy = *self.ports.is_proxy_unhealthy.borrow_and_update();
-                    if self.inputs.set_proxy_health(is_unhealthy) {
+                    let has_changed = self.inputs.set_proxy_health(is_unhealthy);
+                    if has_changed {
                         self.update_cluster_state();
                     }
                 }
@@ -179,7 +186,7 @@ impl<'a> Driver<'a> {
                 }
                 Wake::ObservedHosts(observed_hosts) => self.handle_observed_hosts(observed_hosts).await,
                 Wake::Ask(ask) => {
-                    // The HTTP client may have disconnected.
+                    // An HTTP client wants the debug state. Sending fails if it has disconnected.
                     let _gone = ask.send(self.state());
                 }
                 Wake::Shutdown => {
@@ -200,6 +207,7 @@ impl<'a> Driver<'a> {
             self.speaker.poll_timeout(),
             self.report_at.or(self.reporter.poll_timeout()),
         ];
+        // Even an idle loop wakes at `stalls.next()`, so that a long gap between turns always means a stall.
         let deadline = deadlines
             .into_iter()
             .flatten()
@@ -218,7 +226,8 @@ impl<'a> Driver<'a> {
             // A socket error needs no handling here: peers time out as if the network had failed.
             _ = self.transport.udp.readable() => Wake::Turn,
             _ = self.transport.ethernet.readable() => Wake::Turn,
-            // New cluster state waits while the election is between batches, because it could restart that work.
+            // The election splits long work into batches, and is "interrupted" between them. New cluster state
+            // could restart that work, so it waits until the last batch is done.
             api = cluster.take(), if !self.speaker.ownership().is_interrupted() => Wake::ClusterState(api),
             Some(wake) = rare.next() => wake,
             Some(ask) = state_requests.recv() => Wake::Ask(ask),
@@ -245,11 +254,14 @@ impl<'a> Driver<'a> {
             );
             self.speaker.handle_stall(now());
         }
+        // Tell the election which Services the datapath steers. Their VIPs can move without breaking connections.
         self.speaker
             .set_protection(self.ports.steered_services.borrow().clone());
         self.restore_pause();
         self.poll_state_file();
         self.exchange_route_metric();
+        // Read the replies to probes: those that ask whether a silent peer's kernel still runs, and those of the
+        // address check. New probes of both kinds are sent after the speaker has run.
         self.ports.kernel_probes.receive(&mut self.speaker);
         if let Some(socket) = &self.ports.check_socket {
             socket.receive(&mut self.speaker);
@@ -267,6 +279,8 @@ impl<'a> Driver<'a> {
         }
     }
 
+    /// Saves the cluster state when that is due. At startup, falls back to the state that the previous process
+    /// saved.
     fn poll_state_file(&mut self) {
         if let Some(cluster) = self.ports.state_file.poll(now(), self.speaker.ownership()) {
             tracing::warn!(
@@ -285,8 +299,11 @@ impl<'a> Driver<'a> {
             if let Some(metric) = *shared {
                 self.speaker.restore_route_metric(metric);
             }
+            // `None` until the failure of a peer has made this speaker lower its MED.
             let lowered = self.speaker.lowered_route_metric();
-            std::mem::replace(shared, lowered) != lowered
+            let has_changed = *shared != lowered;
+            *shared = lowered;
+            has_changed
         });
     }
 
@@ -360,6 +377,7 @@ impl<'a> Driver<'a> {
         }
     }
 
+    /// Passes one queued gossip datagram to the speaker, if there is one.
     fn receive(&mut self) {
         let (from, datagram) = if let Some((address, datagram)) = self.transport.udp.receive() {
             (Peer::Socket(address), datagram)
@@ -413,12 +431,16 @@ impl<'a> Driver<'a> {
         }
         let membership = self.speaker.membership();
         let ownership = self.speaker.ownership();
+        // Log or export the peers, where the cluster state comes from, and the links that do not reach their
+        // network.
         self.telemetry
             .membership(membership, self.ports.addresses.bound.port(), now);
         self.telemetry.state_source(ownership);
         self.telemetry
             .cut_off(self.speaker.cut_off_links().collect(), self.inputs.interfaces());
+        // The guards are the conditions of this pod's readiness probe.
         self.ports.guards.update(membership, ownership, now);
+        // Refresh the list of running speakers for its subscribers, such as the BGP thread.
         if self.ports.members.receiver_count() > 0 && ownership.is_synced() {
             self.ports
                 .members
@@ -433,6 +455,7 @@ impl<'a> Driver<'a> {
         Some(Sample {
             advertised: self.advertised,
             members: membership.members().map(|member| member.name.clone()).collect(),
+            // The peers that lack a default route.
             unrouted: self.speaker.unrouted_peers().cloned().collect(),
             waits: reported_waits(self.speaker.ownership()),
             checks: reported_checks(&self.speaker),
@@ -445,12 +468,13 @@ impl<'a> Driver<'a> {
     }
 
     fn report_soon(&mut self) {
-        self.report_at.get_or_insert(self.report_after);
+        self.report_at.get_or_insert(self.report_not_before);
     }
 
     /// Sends the changes of the desired claim status to the source of cluster state.
     fn report(&mut self, began: Time) {
         let cluster = self.inputs.cluster_state();
+        // Work out why each unowned VIP is not announced. The changes include those explanations.
         self.reporter
             .diagnose(self.speaker.ownership(), began, clock::timestamp());
         let changes = self.reporter.changes(&Context {
@@ -461,10 +485,11 @@ impl<'a> Driver<'a> {
             named_owners: self.inputs.named_owners(),
             wall: clock::timestamp(),
         });
+        // Report if this node is out of service, but still owns a VIP that no other node can serve.
         self.telemetry.last_resort(self.speaker.ownership().last_resort());
         self.ports.state_file.note_change(began);
         self.report_at = None;
-        self.report_after = began + REPORT_INTERVAL.max((now() - began) * REPORT_SHARE);
+        self.report_not_before = began + REPORT_INTERVAL.max((now() - began) * REPORT_BACKOFF_FACTOR);
         if !changes.is_empty() {
             self.ports.reports.merge(|reports| reports.extend(changes));
         }
@@ -481,6 +506,7 @@ impl<'a> Driver<'a> {
             return;
         }
         if self.inputs.has_interfaces() {
+            // The first netlink dump is complete, which is one condition of readiness.
             self.ports.guards.netlink();
             // Whether this node would keep, yield or refuse each control plane VIP.
             let stances = self.ports.stances.borrow().clone();
@@ -534,6 +560,7 @@ impl<'a> Driver<'a> {
             .cloned()
     }
 
+    /// The debug state as JSON. It lists no answered VIPs while ARP and NDP are suspended after a stall.
     fn state(&self) -> Value {
         let answering = self.ports.answering.borrow();
         let answering = if self.stalls.is_suspended() {

@@ -74,6 +74,8 @@ impl StateFile {
         }
         self.save_at = None;
         let bytes = ownership.checkpoint()?;
+        // Overwriting in place is safe. A checkpoint starts with its checksum and length, so the reader rejects a
+        // partial write, and ignores the leftover bytes of a longer checkpoint.
         if let Err(error) = file.rewind().and_then(|()| file.write_all(&bytes)) {
             tracing::warn!(event = "state_file_failed", %error, "Failed to write --state-file; a restart will need the API server or a peer");
             self.file = None;

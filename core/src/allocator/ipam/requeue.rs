@@ -23,6 +23,9 @@ use crate::k8s::service::ServiceKey;
 use crate::net::address::Family;
 use crate::resources::pool::PoolName;
 
+/// As a number of pending Services to select: all of them.
+const NO_LIMIT: u128 = u128::MAX;
+
 impl Ipam {
     /// Queues a decision for a known Service. Does nothing before the initial sync, which queues them
     /// all.
@@ -33,6 +36,7 @@ impl Ipam {
         let Some(entry) = self.services.get(key) else {
             return;
         };
+        // The specific addresses that the Service validly requests, if any.
         let requested = addresses_to_withhold(
             &entry.service,
             Stage::Queued,
@@ -47,6 +51,8 @@ impl Ipam {
         };
         let is_unclaimed =
             |address: &IpAddr| self.table.get(*address).is_none() && self.table.pool_of(*address).is_some();
+        // The stronger its right to an address, the earlier a Service is decided: a claim names it, its status has
+        // an address, its former (recorded) address is free, or it asks for a specific one.
         let priority = if self.table.addresses_of(key).any(is_listed_in_claim) {
             Priority::Holding
         } else if entry
@@ -64,14 +70,14 @@ impl Ipam {
         } else {
             Priority::Pending
         };
-        // Services that are ahead in the queue may need a new address. They must not take one that this Service
-        // requests or had before.
+        // Withhold from automatic allocation the addresses that this Service requests or had before, so that a
+        // Service ahead of it in the queue cannot take them. `withheld` adds `spec.externalIPs`.
         let recorded = entry.recorded_addresses().iter().copied();
         let wanted = requested.into_iter().flatten().chain(recorded).collect();
         self.table.withhold(key, entry.withheld(Some(wanted)));
         self.undecided.push(key, priority, entry.service.created);
-        // The Service gets a decision anyway. If another address becomes free meanwhile, the next pending Service
-        // must be requeued for it, rather than this one again.
+        // Take the Service off the waiting lists until its decision, so that the next free address requeues a
+        // different Service.
         self.pending.suspend(key);
     }
 
@@ -96,11 +102,11 @@ impl Ipam {
         for (pool, namespace) in &changes.quotas {
             self.requeue_for_quota(pool, namespace);
         }
-        for key in &changes.keys {
-            self.requeue_sharers(key);
+        for sharing_key in &changes.keys {
+            self.requeue_sharers(sharing_key);
         }
         for address in &changes.addresses {
-            for key in self.pending.first(&Need::Address(*address), u128::MAX) {
+            for key in self.pending.first(&Need::Address(*address), NO_LIMIT) {
                 self.requeue(&key);
             }
         }
@@ -118,9 +124,10 @@ impl Ipam {
         let is_open = !has_quota && self.pools.open_rank(pool).is_some();
         for need in FamilyNeed::ALL {
             let of_pool = Need::Pool(pool.clone(), need);
+            // How many Services that need these IP families the free addresses suffice for.
             let servable = need.servable(v4, v6);
             let mut unblocked = if has_quota {
-                // The oldest Service may be over its quota.
+                // Take from each namespace only as many Services as its remaining quota allows.
                 let room = |namespace: &str| self.table.quota_left(pool, namespace) / need.min_addresses();
                 self.pending.first_with_room(&of_pool, servable, room)
             } else {
@@ -147,7 +154,7 @@ impl Ipam {
                 }
             };
             let of_pool = Need::Pool(pool.clone(), need);
-            for key in self.pending.first_with_room(&of_pool, u128::MAX, room) {
+            for key in self.pending.first_with_room(&of_pool, NO_LIMIT, room) {
                 self.requeue(&key);
             }
         }
@@ -160,7 +167,8 @@ impl Ipam {
             self.services.get(key).is_some_and(|entry| {
                 let decision = &entry.decision;
                 let is_over = self.table.is_over_quota(pool, key, decision.min_addresses);
-                is_over != decision.over_quota.contains(pool)
+                let was_over = decision.over_quota.contains(pool);
+                is_over != was_over
             })
         };
         let needs = FamilyNeed::ALL.map(|need| Need::Pool(pool.clone(), need));

@@ -34,8 +34,7 @@ use crate::reason::Reason;
 use crate::time::Time;
 
 /// How long a VIP that is not steered waits for a silent speaker whose kernel answers. This outlasts a stall of 4 s,
-/// and still moves the VIP within 5 s. If that node has all the VIP's pods, an earlier rule applies instead, and waits
-/// 8 s.
+/// and still moves the VIP within 5 s. If that node has all the VIP's pods, the VIP waits 8 s instead.
 pub(crate) const STALL_GRACE: Duration = Duration::from_millis(4_500);
 
 /// How long a VIP waits for a silent node that has paused before, as a VM does for a snapshot. This outlasts a pause
@@ -188,6 +187,7 @@ impl Waits {
     /// Whether this speaker, at its exit, leaves a VIP to the next speaker on its node instead of handing it over. The
     /// kernel keeps forwarding the VIP's connections meanwhile, whereas a move would break them.
     pub(crate) fn keeps_across_restart(&self, vip: IpAddr, candidates: Candidates<'_>) -> bool {
+        // `belongs_on` holds if only this node has a serving pod, and the user prefers no other node.
         self.auto_since.is_some()
             && !candidates.is_steered(vip)
             && candidates.belongs_on(vip, candidates.local())
@@ -226,6 +226,8 @@ impl Waits {
         if self.auto_since.is_none() || peer.asks_for_grace() {
             return peer;
         }
+        // Either this speaker has just started and knows the former owner only from the claim's status, or the
+        // former owner's speaker is up.
         if former.is_known_only_from_status() || candidates.peers().is_live(former.node) {
             peer.stall = STALL_GRACE;
             peer.is_alive = Some(true);
@@ -234,8 +236,9 @@ impl Waits {
     }
 }
 
-/// Whether this node is a last resort (excluded or drained) that stays out of service, because the speaker of `node`
-/// has exited and is probably restarting.
+/// Whether this node is excluded or drained, and should wait for the speaker of `node` to restart. Such a node
+/// takes VIPs as a last resort when no other can, but a speaker that has just exited on a running node will
+/// probably return.
 pub(crate) fn last_resort_awaits_restart(
     now: Time,
     node: &NodeName,

@@ -36,6 +36,7 @@ impl Ownership {
             return None;
         }
         match timer {
+            // Long work is split into batches. After an interruption, the next batch is due at once.
             Timer::Batch => self.is_interrupted.then_some(Time::ZERO),
             Timer::Vip => self.timers.next_vip(),
             // Per-peer deadlines change with almost every message, so they are computed rather than stored.
@@ -72,11 +73,16 @@ impl Ownership {
             }
             // A speaker has been gone for so long that an excluded or drained node may have to replace it.
             Timer::Substitutes => self.update_substitutes(now),
+            // Send the peers the periodic digest, a summary of this node's ownership records.
             Timer::Digest => self.replicator.send_digests(now, timers),
+            // Send the handover offers that are due, which ask other nodes to take VIPs from this one.
             Timer::Offers => self.handovers.send_offers(now, &mut self.vips, timers, outbox),
-            // Tell the owners whose epoch is below the highest known one to raise it.
+            // An epoch is a counter that orders a VIP's owners. Tell each remote owner whose epoch is below the
+            // highest known one to raise it.
             Timer::HigherEpochs => {
                 let remote_owner = |vip| {
+                    // The winner is the owner. A VIP that this node took while cut off competes with a lower,
+                    // demoted epoch.
                     let winner = self.vips.winner(vip, &self.peers, self.isolation.demoted(vip));
                     winner.filter(|record| record.node != *self.peers.local())
                 };
@@ -89,6 +95,7 @@ impl Ownership {
                 timers.set(timer, now + timers.timing().check);
                 self.planner.share_demand(now, &self.vips, &self.peers, outbox);
             }
+            // Ask peers for their digests, and repeat this node's pending messages.
             Timer::Replication => {
                 self.replicator
                     .send_asks(now, &self.peers, timers.timing(), outbox);
@@ -105,7 +112,8 @@ impl Ownership {
                     timers,
                 );
             }
-            // Takeovers have stopped waiting for a peer's records. The reconciliation after every timeout starts them.
+            // This timer only limits how long takeovers wait for a peer's records. They start in `reconcile`, which
+            // `handle_timeout` calls next.
             Timer::MissingRecords => {}
             // The next four end a wait for peers that have not all replied: at startup, after a stall of this process,
             // after a time without peers, and at exit.

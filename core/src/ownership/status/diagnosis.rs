@@ -53,7 +53,8 @@ impl Diagnoses {
             return;
         }
         for (vip, claim) in &ownership.cluster_state().claims {
-            // An owner in the status may be alive behind a gossip partition.
+            // Diagnose a VIP that has a Service, but no owner in gossip (`winner`) or in the claim's status. The
+            // status counts because its owner may be alive behind a gossip partition.
             if claim.status_owner.is_none() && !claim.holders.is_empty() && ownership.winner(*vip).is_none() {
                 let new = Entry {
                     due: now.time + INTERVAL,
@@ -97,7 +98,8 @@ pub(super) fn is_reporter(ownership: &Ownership) -> bool {
         && ownership.follows_api()
         && peers
             .ready()
-            .all(|(node, profile)| !profile.follows_api || peers.local() < node)
+            .filter(|(_, profile)| profile.follows_api)
+            .all(|(node, _)| peers.local() < node)
 }
 
 /// The condition that lists why each node cannot announce a VIP; `None` if some node can.
@@ -146,6 +148,7 @@ fn why_ineligible(
         usable: &[],
         away: &[],
     };
+    // Ask the election on which interfaces the node would announce. An error is the reason why it cannot.
     let withheld = ownership
         .candidates(vip)
         .rules()

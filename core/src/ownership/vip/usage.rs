@@ -22,9 +22,9 @@ const UNLISTED_LIFETIME: Duration = Duration::from_secs(3_600);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Usage {
     pods: Vec<UsedPod>,
-    /// Until this time, 1 s after the first of the listed pods began to serve, they are exempt: assumed to have no
-    /// connections. A pod without a readiness probe serves as soon as it is listed, so the VIP could otherwise never
-    /// follow it.
+    /// Until this time, the listed pods are assumed to have no connections. This exemption lasts 1 s from when the
+    /// first of them began to serve, and lets the VIP move to a new pod. A pod without a readiness probe needs it,
+    /// because that pod serves as soon as it is listed.
     unused_until: Time,
 }
 

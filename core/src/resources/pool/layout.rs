@@ -23,6 +23,7 @@ use crate::resources::pool::{Pool, PoolName, Sharing};
 #[derive(Clone, Debug, Default)]
 pub struct Layout {
     by_pool: BTreeMap<PoolName, PoolAddresses>,
+    /// Maps each address, as a number, to the pool that gets it.
     v4: RangeInclusiveMap<u128, PoolName>,
     v6: RangeInclusiveMap<u128, PoolName>,
 }
@@ -41,7 +42,8 @@ pub struct PoolAddresses {
     belongs: AddressSet,
     excluded: AddressSet,
     avoids_buggy: bool,
-    /// The entries that have host bits set.
+    /// The CIDR entries with host bits set, such as `192.0.2.50/24`. Automatic allocation skips their network and
+    /// broadcast addresses.
     pub(crate) host_bits: HostBits,
     /// How many addresses one namespace may hold.
     pub quota: Option<u32>,

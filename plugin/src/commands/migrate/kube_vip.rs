@@ -33,6 +33,7 @@ use crate::output::list;
 /// The CRD's limit for `addresses`.
 const MAX_ENTRIES: usize = 256;
 
+/// How `migrate` recognizes kube-vip's objects and Helm values, and reads them.
 pub(super) const PRODUCT: Product = Product {
     title: "kube-vip",
     name: "kube-vip",
@@ -54,6 +55,7 @@ pub(super) const PRODUCT: Product = Product {
     controlled_namespace: provider::namespace,
     default_namespace: "kube-system",
     annotations: known::ANNOTATIONS,
+    // kube-vip must stop announcing before FerroLB starts.
     stops_first: true,
     read,
 };
@@ -90,6 +92,7 @@ fn read(source: &Source) -> Result<Config> {
     let mut findings = Vec::new();
     let agents = Agents::read(source, &mut findings);
     findings.extend(source.values.iter().filter_map(unknown_values));
+    // One entry per future pool, from the keys of the provider's ConfigMap.
     let mut ranges = provider::read(source, &agents, &mut findings)?;
     let why_no_pool = why_no_pool(&ranges, &agents, &findings);
     let division = remove_overlaps(&mut ranges, &agents, &mut findings);
@@ -185,6 +188,7 @@ fn why_no_pool(ranges: &[Ranges], agents: &Agents, findings: &[Finding]) -> Opti
     }
 }
 
+/// Reports the Helm values and environment variables that this converter does not know.
 fn unknown_values(values: &Values) -> Option<Finding> {
     let mut names = unknown::values(&values.tree, known::VALUES);
     for (key, known) in [("env", known::AGENT), ("extraEnv", known::PROVIDER)] {
@@ -198,7 +202,8 @@ fn unknown_values(values: &Values) -> Option<Finding> {
     unknown::finding(&values.origin, names)
 }
 
-/// Removes the overlaps between the entries of `all`, and removes the control plane's address from them.
+/// Removes the overlaps between the entries of `all`, and removes the control plane's address from them. The result
+/// maps each address to the index of its entry in `all`.
 fn remove_overlaps(all: &mut [Ranges], agents: &Agents, findings: &mut Vec<Finding>) -> Division {
     // Smallest first, because the inner of two nested ranges would otherwise be left empty.
     all.sort_by_cached_key(|entry| {
@@ -213,6 +218,7 @@ fn remove_overlaps(all: &mut [Ranges], agents: &Agents, findings: &mut Vec<Findi
             .iter()
             .flat_map(|range| ranges::without(*range, &agents.control_plane))
             .collect();
+        // `assign` returns the parts of a range that no earlier entry has taken.
         entry.ranges = usable
             .iter()
             .flat_map(|range| division.assign(*range, position))
@@ -233,6 +239,7 @@ fn remove_overlaps(all: &mut [Ranges], agents: &Agents, findings: &mut Vec<Findi
     division
 }
 
+/// Converts an entry to a pool, leaving out the static addresses. `None` if no address remains.
 fn pool(entry: Ranges, statics: &AddressSet) -> Option<Pool> {
     let parts = entry
         .ranges
@@ -301,7 +308,8 @@ impl StaticAddresses {
         pool_of: impl Fn(IpAddr) -> Option<&'a Ranges>,
     ) {
         let mut addresses = requests::addresses(service);
-        // An address that is neither requested nor in a range comes from another load balancer, or from DHCP.
+        // Keep the addresses that kube-vip manages: those that are requested or in a range. Any other comes from
+        // another load balancer, or from DHCP.
         let requested = requests::requested(service);
         addresses.retain(|address| {
             (requested.contains(address) || pool_of(*address).is_some())
@@ -317,6 +325,7 @@ impl StaticAddresses {
             let has_interfaces = interfaces.is_empty() || interfaces == pool.interfaces;
             admits_namespace && has_interfaces
         };
+        // The name of each address's pool, or `None` if the address has no pool that fits.
         let pools = addresses
             .iter()
             .map(|address| Some(&pool_of(*address).filter(fits)?.name));

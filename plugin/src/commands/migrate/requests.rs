@@ -80,6 +80,8 @@ fn request(key: &ServiceKey, service: &Service) -> Option<Finding> {
         .parse()
         .is_ok_and(|address| !current.contains(&address));
     let ipv4 = current.iter().filter(|address| address.is_ipv4()).count();
+    let ipv6 = current.len() - ipv4;
+    // In kube-vip, a request for the unspecified address means DHCP.
     if requested.iter().any(IpAddr::is_unspecified) {
         let message = "It gets its address by DHCP, which FerroLB does not support.";
         let chosen = if current.is_empty() {
@@ -95,7 +97,7 @@ fn request(key: &ServiceKey, service: &Service) -> Option<Finding> {
             kubectl("patch", key, &patch)
         );
         Some(Finding::new(Reason::Dhcp, object, message).with_fix(fix))
-    } else if ipv4 > 1 || current.len() - ipv4 > 1 {
+    } else if ipv4 > 1 || ipv6 > 1 {
         let message = format!(
             "It uses {}, but FerroLB gives a Service one address of each family.",
             list(current)
@@ -105,6 +107,7 @@ fn request(key: &ServiceKey, service: &Service) -> Option<Finding> {
         && requested == current
         && LOAD_BALANCER_IPS.find(service.annotations()).is_none()
     {
+        // The other product lets its annotation override `spec.loadBalancerIP`, whereas FerroLB prefers the field.
         let message = format!(
             "It uses {}, but FerroLB would follow its spec.loadBalancerIP {}.",
             list(current),

@@ -63,6 +63,7 @@ impl<'a> Plan<'a> {
         for peer in peers {
             plan.add(Group::of(snapshot, peer, plan.groups.len()))?;
         }
+        // Without the datapath, packets for unserved ports can loop between a node and the router.
         if snapshot.installation.workload("proxy").is_none() {
             plan.notes.extend(
                 Family::ALL
@@ -156,6 +157,7 @@ impl<'a> Group<'a> {
         let subnets = snapshot.lans(node);
         let subnet_of = |address| subnet::smallest(subnets.iter().copied(), address);
         let shared = subnet_of(router);
+        // The node's subnets are known, and the router is in none of them.
         self.is_multihop |= shared.is_none() && !subnets.is_empty();
         if let Some(source) = self.peer.source_address {
             self.neighbors.insert(source, node);
@@ -231,6 +233,7 @@ impl<'a> Group<'a> {
 fn router_id(address: IpAddr) -> Option<Ipv4Addr> {
     let IpAddr::V6(address) = address else { return None };
     let [.., a, b, c, d] = address.octets();
+    // 0.0.0.0 is not a valid router ID.
     Some(Ipv4Addr::new(a, b, c, d).max(Ipv4Addr::new(0, 0, 0, 1)))
 }
 

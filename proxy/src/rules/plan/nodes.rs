@@ -55,7 +55,8 @@ fn forward_to(node: IpAddr, forwarding: Forwarding) -> Vec<Rule> {
     let forward = vec![Deselect, Forward(node)];
     match forwarding {
         Forwarding::Dup => vec![forward],
-        // With TEE, the answers to the node's probes use this chain too. They must not queue behind clients' traffic.
+        // With TEE, the answers to the node's probes use this chain too. They have a TTL of 255, and get priority
+        // over clients' traffic.
         Forwarding::Tee => vec![vec![Ttl(u8::MAX..=u8::MAX), Prioritize, Forward(node)], forward],
     }
 }
@@ -94,8 +95,9 @@ fn liveness_probes(own: SocketAddr, forwarding: Forwarding) -> Vec<Rule> {
     rules
 }
 
-/// Records heartbeats, and answers them only on standby. `HeartbeatTo` matches the given kind and all better ones, so
-/// `Standby` matches every heartbeat.
+/// Records heartbeats, and answers them only on standby. A heartbeat gives its sender's state, from worst to best:
+/// `Standby` (not serving), `Serving`, or `Current` (serving, with working API watches). `HeartbeatTo` matches the
+/// given state and all better ones, so `Standby` matches every heartbeat.
 fn heartbeats(steering: Steering<'_>, own: SocketAddr, forwarding: Forwarding) -> Vec<Rule> {
     let host = steering.host;
     let hear = |node| Hear(node, host.heartbeat_timeout);
@@ -107,7 +109,8 @@ fn heartbeats(steering: Steering<'_>, own: SocketAddr, forwarding: Forwarding) -
             hear(node),
         ]);
     }
-    // One element, for an address that no host has, stands for any peer whose watches work.
+    // Record the heartbeats of all current peers under one dummy address. `Select` followed by `Deselect` only
+    // tests that the sender is a peer.
     let any_current_peer = dummy_address(Family::of(host.address));
     rules.extend([
         vec![
@@ -135,8 +138,8 @@ fn answer_if(condition: Rule, own: SocketAddr, forwarding: Forwarding) -> Rule {
     [condition, answer].concat()
 }
 
-/// Drops an ICMP error about a liveness probe unless a node has sent it. Such an error means that the peer has no
-/// rules.
+/// Accepts an ICMP error about a liveness probe from a node, and drops it from any other sender. The proxy takes
+/// such an error to mean that the probed peer has no rules.
 fn refusal() -> Vec<Rule> {
     vec![
         vec![Select(Set::Ids), Deselect, RETURN],
@@ -147,7 +150,7 @@ fn refusal() -> Vec<Rule> {
 /// Passes a client's packet to the first peer whose heartbeats are heard. Without one, the chain returns to its caller.
 fn delegate(peers: &[IpAddr]) -> Vec<Rule> {
     let mut rules = vec![
-        // Delegating a forwarded packet could make it loop.
+        // The TTL shows whether a peer has already forwarded the packet. Delegating it again could make it loop.
         vec![Ttl(Phase::FORWARDED), RETURN],
         // This node's own kube-proxy serves the ports that have fallen back.
         vec![In(Set::Fallbacks), RETURN],

@@ -123,6 +123,7 @@ impl Collector {
         report.gossip.address = sample.advertised.to_string();
         report.gossip.heard = names(Presence::Heard);
         report.gossip.missing = names(Presence::Missing);
+        // The peers that lack a default route, by IP family.
         for (peer, family) in &sample.unrouted {
             let peers = report.gossip.unrouted.entry(family.as_str().to_owned());
             peers.or_default().push(peer.to_string());
@@ -151,8 +152,8 @@ impl Collector {
     fn record_events(&mut self, now: Time, events: &Observations, sample: &Sample, cluster: &Cluster<'_>) {
         let mut raise = |reason, subject| self.faults.raise(now, reason, Some(subject));
         for (sender, rejection) in &events.rejected {
-            // Only a Node or seed that is no member counts. Anything can send to the gossip port, including the
-            // pods of a working peer.
+            // Blame only a Node or seed that has failed to join. Ignore other senders: anything can send to the
+            // gossip port, including the pods of a working peer.
             let node = cluster
                 .nodes
                 .iter()
@@ -171,12 +172,14 @@ impl Collector {
         for member in &events.unreadable {
             raise(FaultReason::GossipUnreadable, member.to_string());
         }
+        // Pool addresses that a DHCP server has leased to some host.
         for address in &events.leased {
             raise(FaultReason::DhcpConflict, address.to_string());
         }
         self.faults.clear(FaultReason::GossipKeyMismatch, |peer| {
             sample.members.contains(peer)
         });
+        // A DHCP conflict ends once its address has been removed from the pools.
         self.faults.clear(FaultReason::DhcpConflict, |address| {
             !address
                 .parse()
@@ -208,6 +211,7 @@ impl Collector {
         {
             raise(FaultReason::NodeAddressMissing, Some(address.to_string()));
         }
+        // An unserved link has no working sockets. A cut-off link has a carrier, but does not reach its network.
         for (reason, links) in [
             (FaultReason::InterfaceFailed, &sample.unserved),
             (FaultReason::NetworkUnreachable, &sample.cut_off),
@@ -228,6 +232,7 @@ impl Collector {
         for sysctl in &kernel.disabled_forwarding {
             raise(FaultReason::ForwardingDisabled, Some(sysctl.clone()));
         }
+        // Links that have a VIP assigned, so that the kernel answers for it.
         for link in &kernel.answering_links {
             raise(FaultReason::KernelAnswers, Some(link.clone()));
         }
@@ -275,7 +280,8 @@ fn is_missing(address: IpAddr, sample: &Sample, kernel: &KernelView) -> bool {
     let Some((checked_address, links)) = &kernel.node_ip else {
         return false;
     };
-    // A link that had the address at the kernel check may still have it, unless the sample covers that link.
+    // `links` had the address at the kernel check, and may be empty. Those that are in the sample have lost it
+    // since, as the test above showed. Any other, such as a tunnel, may still have it.
     let is_in_sample = |name: &String| usable.iter().any(|link| link.name == *name);
     *checked_address == address && links.iter().all(is_in_sample)
 }

@@ -27,9 +27,10 @@ use crate::bgp::{self, BgpMetrics, Inputs, Snapshot, Statuses};
 use crate::netlink::InterfacesWatch;
 use crate::source::{Members, SourcePorts};
 
-/// How long a stopping speaker keeps its floating next hops (the addresses in a BGPPeer's `spec.nextHops`). The
-/// routers must first stop using them for this node's routes, because their next owner may lack the endpoints of a
-/// Service with policy Local.
+/// How long a stopping speaker keeps its floating next hops. These are the addresses in a BGPPeer's
+/// `spec.nextHops`: routes point at them, and they move between nodes like VIPs. The delay lets the routers drop
+/// this node's routes first. Otherwise those routes would lead to the next hop's new owner, which may have no pod
+/// for a Service with policy Local.
 pub(crate) const HANDOVER_DELAY: Duration = Duration::from_millis(250);
 
 /// Starts the BGP thread, and holds the channels to and from it.
@@ -133,7 +134,8 @@ impl Sessions {
         self.snapshot.subscribe()
     }
 
-    /// The speakers with a session; `None` unless this is the speaker that reports why VIPs are not announced.
+    /// The speakers that have a BGP session, if this speaker is the reporter: the one speaker in the cluster that
+    /// writes why VIPs are not announced.
     pub(super) fn speakers_if_reporter(&self) -> Option<Speakers> {
         let members = self.subscription.as_ref()?.borrow();
         members.is_reporter.then(|| members.connected())
@@ -157,6 +159,7 @@ impl Sessions {
                 .map(|advertisement| advertisement.name.clone())
                 .collect();
         }
+        // The peer's floating next hops for which this node answers ARP or NDP.
         let answered = next_hops::answered(peer, &self.node, &snapshot.cluster, |address| {
             self.answering.borrow().contains_key(address)
         });

@@ -14,6 +14,7 @@ use std::net::IpAddr;
 
 use super::{Instruction, LOAD_WORD};
 
+// Classic BPF opcodes. An `Instruction` is an opcode, the jumps if true and if false, and an operand.
 const LOAD_NUMBER: u16 = 0x00;
 const AND: u16 = 0x54;
 const SHIFT_RIGHT: u16 = 0x74;
@@ -122,7 +123,8 @@ impl Reversed {
     /// Prepends a lookup of the word at `offset`, and returns its label.
     pub(super) fn search(&mut self, runs: &Runs, offset: u32, found: Label, missed: Label) -> Label {
         let Runs { grain, all } = runs;
-        // Step 3: test the address's bit in the loaded bitmap.
+        // The program is built back to front, so the steps appear in reverse. Step 3: test the address's bit in the
+        // loaded bitmap.
         self.jump(missed);
         self.jump(found);
         let test_bit = self.put_first(&[
@@ -155,6 +157,7 @@ impl Reversed {
         let Some(middle) = upper.first() else {
             return;
         };
+        // Only one run is left, so it contains the block.
         if lower.is_empty() {
             match middle.bitmap {
                 0 => self.jump(targets.missed),

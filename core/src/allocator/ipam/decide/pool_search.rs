@@ -91,16 +91,16 @@ impl<'a> Decider<'a> {
         }
     }
 
-    /// The pools in which the Service has a current or quarantined address. These are searched first.
+    /// The pools in which the Service has an entitlement, in search order. These are searched before all others.
     fn pools_with_entitlements(&self, order: &PoolOrder) -> Vec<PoolName> {
-        let is_related = |pool: &&PoolName| {
+        let has_entitlement = |pool: &&PoolName| {
             self.entitlements
                 .iter()
                 .any(|entitlement| entitlement.pool == **pool)
         };
-        let in_first = order.first.iter().filter(is_related);
+        let in_first = order.first.iter().filter(has_entitlement);
         let in_open = self.related_open_pools(order).into_iter().map(|rank| &rank.pool);
-        in_first.chain(in_open.filter(is_related)).cloned().collect()
+        in_first.chain(in_open.filter(has_entitlement)).cloned().collect()
     }
 
     /// Picks addresses from the first of these pools that has them.
@@ -115,8 +115,9 @@ impl<'a> Decider<'a> {
             .find_map(|pool| self.pick(pool, families, requirements))
     }
 
-    /// Picks addresses from an open pool. Visits only the pools that have a free address (`vacant`), or else a
-    /// entitlement or an address with the Service's sharing key (`related`).
+    /// Picks addresses from the first open pool that has them. Only two kinds of pool can: `vacant` ones, which
+    /// have a free address, and `related` ones, which have an entitlement or an address with the Service's sharing
+    /// key.
     pub(super) fn take_open(
         &mut self,
         order: &PoolOrder,
@@ -152,9 +153,9 @@ impl<'a> Decider<'a> {
         let pools = self.pools;
         let related = self.entitlements.iter().map(|entitlement| &entitlement.pool);
         let key = self.terms.key.iter();
-        let of_key = key.flat_map(|key| self.table.pools_of_key(key));
+        let with_sharing_key = key.flat_map(|key| self.table.pools_of_key(key));
         related
-            .chain(of_key)
+            .chain(with_sharing_key)
             .filter_map(|pool| pools.open_rank(pool))
             .collect()
     }
@@ -173,8 +174,8 @@ impl<'a> Decider<'a> {
         requirements: &Requirements,
     ) -> Option<Granted> {
         for family in families {
-            let related = self.best_entitlement(pool, *family, requirements);
-            let address = match related.or_else(|| self.shared(pool, *family, requirements)) {
+            let entitled = self.best_entitlement(pool, *family, requirements);
+            let address = match entitled.or_else(|| self.shared(pool, *family, requirements)) {
                 Some(address) => address,
                 None => self.table.first_free(pool, *family)?,
             };
@@ -186,17 +187,18 @@ impl<'a> Decider<'a> {
     /// Whether these addresses fit the namespace's quota in the pool.
     pub(super) fn fits_quota(&self, pool: &PoolName, granted: &Granted, requirements: &Requirements) -> bool {
         let key = &self.service.key;
-        let Some((others, limit)) = self.table.quota_usage_of_others(pool, key) else {
+        let Some((used_by_others, limit)) = self.table.quota_usage_of_others(pool, key) else {
             return true;
         };
         let is_held_anyway = |address: &IpAddr| {
             let state = self.table.get(*address);
             state.is_some_and(|state| state.is_shared_in_namespace(key))
         };
-        // An address counts unless it is reserved, or another Service of the namespace already holds it.
+        // Two kinds of address use no quota: one that is reserved for the Service, and one that another Service of
+        // the namespace already holds.
         let counts = |address: &&IpAddr| !requirements.reserved.contains(address) && !is_held_anyway(address);
-        let more = granted.keys().filter(counts).count();
-        more == 0 || u32::try_from(more).is_ok_and(|more| others.saturating_add(more) <= limit)
+        let added = granted.keys().filter(counts).count();
+        added == 0 || u32::try_from(added).is_ok_and(|added| used_by_others.saturating_add(added) <= limit)
     }
 
     /// The Service's best entitlement in a pool and family.
@@ -231,6 +233,7 @@ impl<'a> Decider<'a> {
         let is_joinable = |address| {
             let state = self.table.get(address);
             let alone = Granted::from_iter([(address, pool.clone())]);
+            // A conflicted address is one that a host outside the cluster uses.
             !self.conflicted.contains(address)
                 && state.is_some_and(|state| self.may_join(pool, state).is_ok())
                 && self.fits_quota(pool, &alone, requirements)

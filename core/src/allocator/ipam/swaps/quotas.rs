@@ -45,13 +45,13 @@ impl Ipam {
             let Some((used, limit)) = self.table.quota_usage(pool, namespace) else {
                 continue;
             };
-            // Pending Services of the namespace could use the freed quota first, and leave a moving Service
-            // without an address, so they count as demand too. A moving Service that requests only a pool
-            // (`is_chosen`) is also pending, but its targets are already in `taken`.
+            // Count the namespace's pending Services as demand too. They could use the freed quota first, and leave
+            // a moving Service without an address.
             let needs = FamilyNeed::ALL.map(|need| Need::Pool(pool.clone(), need));
             let pending = needs
                 .iter()
                 .flat_map(|need| self.pending.of_namespace(need, namespace))
+                // Skip the moving Services whose targets the allocator chose: `taken` already counts them.
                 .filter(|key| !moves.get(*key).is_some_and(|planned| planned.is_chosen));
             // How many addresses the pending Services need without naming them.
             let mut automatic = 0_u32;

@@ -28,6 +28,7 @@ struct Expansion<'a> {
 pub(super) fn convert(policy: &Manifest, expressions: &[String], findings: &mut Vec<Finding>) -> Vec<String> {
     let mut all = Vec::new();
     for expression in expressions {
+        // An unexpanded template variable is copied as it is.
         if Placeholder::find(expression).is_some() {
             all.push(expression.clone());
             continue;
@@ -159,7 +160,9 @@ impl Expansion<'_> {
         }
         // A `*` or `+` at the very end loses no precision: without a `$` after it, the expression accepts any
         // suffix anyway. Every other repetition is narrower than the wildcard that replaces it.
-        self.is_widened |= !is_unbounded || repetition.span.end.offset < self.expression.len();
+        let is_at_end = repetition.span.end.offset >= self.expression.len();
+        let is_exact = is_unbounded && is_at_end;
+        self.is_widened |= !is_exact;
         Some(match kind {
             RepetitionKind::OneOrMore => options.iter().map(|option| format!("{option}*")).collect(),
             _ => vec!["*".to_owned()],
