@@ -50,7 +50,7 @@ pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> 
     findings.extend(bgp::check(snapshot));
     let routing = Routing::of(snapshot);
     let is_shown = |key: &ServiceKey| namespace.is_none_or(|namespace| key.namespace() == namespace);
-    // One address outside the subnet per pool is enough.
+    // `of_subnet` finds addresses outside the nodes' subnets. Report only the first in each pool.
     let mut reported_pools = BTreeSet::new();
     for (address, claim) in &snapshot.claims {
         if namespace.is_none() || snapshot::holders(claim).any(|key| is_shown(&key)) {
@@ -66,6 +66,7 @@ pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> 
         }
     }
     let services = || snapshot.services.iter().filter(|(key, _)| is_shown(key));
+    // The controller sets this condition on every Service that it handles.
     let ours = || services().filter(|(_, service)| service_condition(service, ADDRESS_ASSIGNED).is_some());
     findings.extend(
         external_ips::check(snapshot, ours())
@@ -93,10 +94,13 @@ pub(crate) fn all(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Finding> 
     }
     findings.extend(of_requests(snapshot, services()));
     let placement = Placement::of(snapshot);
+    // A node that is cut off from a Service's network also makes the datapath fall back. `networks::check` reports
+    // that cause, so leave those Services out of the datapath check.
     let unexplained = services()
         .filter(|(_, service)| !networks::explains_datapath_fallback(snapshot, &placement, service));
     findings.extend(datapath::check(unexplained));
     findings.extend(networks::check(snapshot, &placement));
+    // Add the warnings about resources that could not be listed.
     findings.extend_from_slice(&snapshot.skipped);
     finding::sort(&mut findings);
     findings
@@ -112,7 +116,7 @@ fn of_requests<'a>(
     let mut findings = Vec::new();
     for (key, service) in services {
         let is_pending = snapshot::ingress(service).is_empty();
-        // Until a pool exists, a Service with an address belongs to another load balancer.
+        // Until a pool exists, only pending Services are checked. The others belong to another load balancer.
         if !snapshot.pools.is_empty() || is_pending {
             let projected = classes.project(service);
             findings.extend(of_service(key, service, || forecast.decision(key)));

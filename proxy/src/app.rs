@@ -58,6 +58,7 @@ pub(crate) async fn run(args: Args) -> Result<()> {
         version = ferrolb_runtime::VERSION,
         "Starting"
     );
+    // Keep the executable in memory, so that a failover does not wait for the disk.
     memory::lock_code();
     let shutdown = shutdown::on_signals().context("installing signal handlers")?;
     let client = client::connect(&args.client).await?;
@@ -105,7 +106,8 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     Ok(())
 }
 
-/// Removes the routes to the pools' gateways at an uninstall. Unlike the steering rules, they do not expire.
+/// Removes the routes that send a pool's replies through its own gateway, if FerroLB is being uninstalled. Unlike the
+/// steering rules, these routes do not expire.
 async fn remove_routes_if_uninstalled(
     reply_routing: &mut [ReplyRouting],
     client: kube::Client,
@@ -237,6 +239,7 @@ impl Proxy<'_> {
         let datapaths = || self.datapaths.iter();
         self.prober.targets.send_replace(Targets {
             nodes: datapaths().flat_map(|datapath| datapath.peers(cluster)).collect(),
+            // Heartbeats show the nftables rules that this proxy is still running.
             heartbeats: datapaths()
                 .filter_map(|datapath| datapath.heartbeat(cluster))
                 .collect(),
@@ -260,7 +263,8 @@ impl Proxy<'_> {
         let peers = self.prober.peers.borrow_and_update().clone();
         for (datapath, family) in self.datapaths.iter_mut().zip(Family::ALL) {
             let started = Instant::now();
-            if datapath.sync(&self.cluster, peers.clone(), clock::boottime()) {
+            let has_applied_rules = datapath.sync(&self.cluster, peers.clone(), clock::boottime());
+            if has_applied_rules {
                 let elapsed = started.elapsed();
                 info!(
                     event = "rules_applied",

@@ -243,9 +243,10 @@ where
     }
 
     async fn handle_event(&mut self, event: Event<Parsed<K>>) -> Result<(), SendError<M>> {
+        // The connection uses the events to adjust its backoff, and to detect a restore of the cluster's data.
         self.connection.observe(&event);
         // A busy watch may never be quiet, so it also counts as caught up once it has stayed open for a while.
-        if self.connection.age() > Some(STABLE_AFTER) {
+        if self.connection.age().is_some_and(|age| age > STABLE_AFTER) {
             self.mark_caught_up().await?;
         }
         match event {

@@ -65,7 +65,7 @@ impl Rotation {
 /// The traffic that repeated checks may cause in one round.
 #[derive(Debug)]
 pub(super) struct ReviewBudget {
-    /// The networks on which some VIP is known not to resolve to this node.
+    /// The networks that seem to filter ARP or NDP: a failure to resolve one of this node's VIPs is confirmed there.
     filtered: BTreeSet<Network>,
     resolutions: BTreeMap<Network, usize>,
     connections: usize,

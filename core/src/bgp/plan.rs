@@ -202,6 +202,7 @@ impl<'a> Planner<'a> {
                 let mut prefixes = vip
                     .exports()
                     .flat_map(|export| vip.prefixes(export.advertisement));
+                // Stop once all of this VIP's routes are removed.
                 if !prefixes.any(|prefix| routes.contains_key(&prefix)) {
                     break;
                 }
@@ -238,15 +239,19 @@ impl<'a> Planner<'a> {
 
     /// The reason to report for an address that has no owner on layer 2, given the election's reason `layer2`.
     ///
-    /// A claim has one reason for both layer 2 and BGP. The controller sees BGP sessions but not their routes, and
-    /// infers the routes from this reason. While there is a session, the reason must therefore be `NoLocalEndpoint`
-    /// or `NoEligibleNode` if no speaker advertises the address, and any other reason if one does.
+    /// A claim has one reason for both layer 2 and BGP. The controller sees BGP sessions but not their routes, so it
+    /// infers the routes from this reason:
+    /// - `NoLocalEndpoint` and `NoEligibleNode` mean that no speaker advertises the address.
+    /// - Any other reason means that a speaker with a session advertises it.
+    ///
+    /// This method replaces `layer2` where the controller would draw the wrong conclusion from it.
     pub fn combined_reason(&self, address: IpAddr, layer2: Unannounced) -> Unannounced {
         let Ok(vip) = self.vip(address) else {
             return layer2;
         };
-        // If `layer2` is neither of those two reasons, it implies that BGP works. Replace it if that is wrong.
-        if !layer2.covers_bgp() {
+        let implies_advertised = !layer2.covers_bgp();
+        if implies_advertised {
+            // If all speakers in fact withhold the VIP, report their reason instead.
             return self.why_all_withhold(vip).unwrap_or(layer2);
         }
         // `layer2` would imply that BGP fails too, so replace it if any node advertises the VIP. Such a node is eligible
@@ -263,6 +268,7 @@ impl<'a> Planner<'a> {
             Err(Withheld::InvalidSelector) => Unannounced::InvalidSelector,
             _ => Unannounced::NoInterface,
         });
+        // `Unannounced` is ordered by precedence, so the minimum is the reason to report.
         reasons.min().unwrap_or(layer2)
     }
 
@@ -307,12 +313,13 @@ impl<'a> Planner<'a> {
         if self.cluster.lacks_endpoints(vip) {
             return Err(Withheld::NoLocalEndpoint);
         }
-        let host = self.node_addresses.get(&vip);
+        // The VIP may be a Node's own address. That Node is then its `host`.
+        let node_address = self.node_addresses.get(&vip);
         let eligibility = Eligibility {
             cluster: self.cluster,
             vip,
             claim,
-            host: host.and_then(|address| self.cluster.node_with_address(*address)),
+            host: node_address.and_then(|address| self.cluster.node_with_address(*address)),
             substitutes: Some(self.substitutes),
         };
         Ok(Vip {
@@ -407,6 +414,8 @@ impl<'a> Vip<'a> {
     }
 }
 
+/// Whether an advertisement selects one of a claim's Services. The controller evaluates the Service selectors, and
+/// lists the matching advertisements in the claim.
 fn applies(advertisement: &Advertisement, claim: &ClaimInfo) -> bool {
     advertisement.applies_to(claim.holders.iter().flat_map(|holder| &holder.advertisements))
 }
@@ -423,6 +432,7 @@ fn merge(
     advertisement: &Advertisement,
     known: Option<&Arc<Attributes>>,
 ) -> Attributes {
+    // An unset preference is compared as the default value, and stays unset if it wins.
     let preferences = known.map(|known| known.local_preference).into_iter();
     let communities = known.into_iter().flat_map(|known| &known.communities);
     Attributes {

@@ -192,8 +192,10 @@ impl Replicator {
         if session.has_acked(&self.published) {
             session.resend_at = None;
         } else if session.resend_at.is_some() {
+            // A push is under way, and the acknowledgment may have made room for more changes.
             session.fill_window(from, &self.published.table, outbox);
         } else {
+            // The peer is behind, and no push is under way. Start one from the versions that it has.
             session.rewind();
             session.push(now, from, &self.published, &mut self.replies, outbox);
         }
@@ -343,8 +345,9 @@ impl Session {
         }
     }
 
+    /// Sends further `Changes` messages of at most `BUDGET` bytes each, until the window is full.
     fn fill_window(&mut self, to: &NodeName, table: &Table, outbox: &mut Outbox) {
-        // A silent peer may be busy, and one datagram probes it as well as many.
+        // A retransmission sends only one message. The peer may be overloaded, and one is enough to get a reply.
         let window = if self.resends == 0 { WINDOW } else { 1 };
         while self.in_flight.len() < window
             && let Some(changes) = table.changes_after(self.sent_table, BUDGET)
@@ -370,9 +373,9 @@ impl Session {
         if !has_peers_state || has_given_up {
             return Some(earliest);
         }
-        // Both sides are in sync. But a peer that the failure detector does not list as up is live only while its
-        // messages keep arriving. In a large cluster, its periodic digests are too rare for that, so this node asks for
-        // one.
+        // Both sides are in sync, so normally no request is needed. The exception is a peer that the failure detector
+        // does not list as up; `only_heard_at` returns `None` for all others. Such a peer stays live only while its
+        // messages keep arriving, so ask it when its periodic digest is overdue.
         let heard_at = peer.only_heard_at()?;
         Some(earliest.max(heard_at + timing.digest * 3 / 2))
     }

@@ -174,6 +174,7 @@ impl BurstSchedule {
         };
         // If clients were waiting for the frame or probe that this burst replaces, the burst inherits its priority.
         let before = self.by_vip.get(&vip);
+        // A client waits if it has asked for the VIP, or if the replaced frame was already urgent.
         let is_waited_for = before.is_some_and(|next| next.is_requested || next.due == FRONT_OF_CLASS);
         let is_urgent = is_waited_for || urgency == Urgency::InDemand;
         let next = NextFrame {
@@ -300,6 +301,7 @@ impl BurstSchedule {
                 | Class::FirstGratuitousReply
                 | Class::Repeat => non_urgent_at,
             };
+            // If this class is empty, the lookup has found an entry of a later class.
             (found == class).then_some((due.max(free_at), vip))
         })
     }
@@ -352,6 +354,7 @@ impl BurstSchedule {
             kind,
             round,
             due: now + pause,
+            // A client's request is remembered until the next refresh.
             is_requested: sent.is_requested && !sent.is_refresh(),
             has_conflict: false,
             ..sent

@@ -194,6 +194,7 @@ impl Grace {
         else {
             return None;
         };
+        // The silence was a pause if it was short, and this node's own links were stable throughout.
         silent_since.filter(|since| now < *since + LONGEST_PAUSE && self.links_changed_at < *since)
     }
 
@@ -217,7 +218,7 @@ impl Grace {
             peer.presence = Presence::Absent;
             return Some(Loss::Left);
         }
-        // If no other peer was heard during the silence either, this node or the switch was at fault.
+        // The silence is the peer's fault if a third node was heard meanwhile, or if there is no third node.
         let is_peers_fault = |since: &Time| !had_other_peers || membership.has_heard_member_after(*since);
         let unanswered = peer.probe.as_ref().filter(|probe| !probe.is_answered());
         peer.presence = Presence::TimedOut {
@@ -244,8 +245,8 @@ impl Grace {
 
     /// Whether a peer's timeout may be this node's own fault: it has not just heard any other peer either.
     ///
-    /// That silence means something only if there was another peer to hear. Without one, as in a cluster of two, this
-    /// node doubts itself only if it has paused before.
+    /// Hearing nobody is suspicious if a third node should have been heard. In a cluster of two, this node suspects
+    /// itself only if it has paused before.
     fn may_be_isolated(&self, now: Time, lost_peer: &NodeName, membership: &Membership) -> bool {
         if !self.is_enabled {
             return false;
@@ -272,9 +273,9 @@ impl Grace {
             // A link changed during the silence, so this node was unplugged rather than paused.
             return;
         }
-        // Several peers report the same pause, so ignore one that did not begin clearly after the remembered pause:
-        // `now - age < (until - PAUSE_MEMORY) + SAME_PAUSE`. The terms are rearranged to avoid subtraction, because
-        // either start may lie before the clock's origin.
+        // Several peers report the same pause. The reported pause began at `now - age`, and the remembered one at
+        // `until - PAUSE_MEMORY`. A report is a duplicate if its start is earlier than the remembered start plus
+        // `SAME_PAUSE`. The comparison avoids subtraction, because either start may lie before the clock's origin.
         let is_known = |until: Time| now + PAUSE_MEMORY < until + age + SAME_PAUSE;
         if self.remembers_pause_until.is_some_and(is_known) {
             return;
@@ -321,8 +322,8 @@ impl Grace {
         let peer_count = self.peers.len();
         for (node, peer) in &mut self.peers {
             let is_suspected = suspects.contains(node);
-            // A speaker that wants grace periods asks for them when it joins. If a restarted peer already owns VIPs and
-            // has not asked, its failover profile no longer has any, so drop those of its earlier boot.
+            // A speaker asks for its grace periods when it joins. A restarted peer that owns VIPs has finished
+            // joining. If its periods still date from the earlier boot, it now wants none.
             if peer.has_inherited_periods && ownership.is_owner(node) {
                 peer.periods = Periods::default();
             }
@@ -332,6 +333,7 @@ impl Grace {
             {
                 self.probes.push_back(frame);
                 if is_suspected {
+                    // A reply from a third node proves that this node's own network works.
                     membership.ping_others(&suspects, CONTROL_PEERS);
                 }
             }
@@ -378,9 +380,8 @@ impl Peer {
             return;
         }
         self.probe = KernelProbe::new(now, &self.periods.targets, ownership);
-        // A speaker that has just said goodbye was on a running node, so treat its kernel as having replied. Without
-        // this, the kernel would count as silent until its first reply, which would set `returned_at`. The election gives
-        // a node that has returned more time, so every exit of its speaker would extend the wait.
+        // A speaker that announced its exit was on a running node, so the probe starts out as answered. Otherwise
+        // the first reply would look like the end of a pause, for which the election extends its wait.
         if self.presence == Presence::Absent
             && let Some(probe) = &mut self.probe
         {

@@ -90,6 +90,7 @@ pub(super) async fn run(command: &Command, connection: &Connection, format: Opti
         let client = Client::connect(connection).await?;
         let mut source = collect::of_cluster(product, &client, namespace).await?;
         let mut migration = Migration::of(product, &mut source)?;
+        // Warn if this kubeconfig reaches the API server at an address that the cut-over interrupts.
         if let Some(finding) =
             lockout::of_endpoint(&Endpoint::configured(connection)?, &migration.interrupted)
         {
@@ -125,9 +126,11 @@ impl Migration {
     /// they need more memory than the pools.
     fn of(product: &Product, source: &mut Source) -> Result<Self> {
         let mut config = (product.read)(source)?;
-        let unknown_state = source.unknown_state();
+        // Files may lack the Services' current addresses, which makes the prediction unreliable.
+        let missing_state_warnings = source.unknown_state();
         // Where the nodes are on a pool's subnet, announce there instead of on all interfaces.
         subnets::narrow(&mut config.pools, &source.snapshot);
+        // Remember an object that should define pools, for the error message in case none results.
         let pool_object = source.objects.iter().find(|object| (product.has_pools)(object));
         let pool_object = pool_object.map(manifests::Manifest::describe);
         source.objects = Vec::new();
@@ -143,11 +146,13 @@ impl Migration {
                 ..Self::default()
             });
         }
-        findings.extend(bgp.steps(&source.snapshot));
-        findings.extend(unknown_state);
+        let manual_bgp_steps = bgp.steps(&source.snapshot);
+        findings.extend(manual_bgp_steps);
+        findings.extend(missing_state_warnings);
         findings.extend(leftover_claims(product, &source.snapshot));
         findings.extend(unknown::annotations(product.annotations, &source.snapshot));
         let after = with_converted(&source.snapshot, &pools)?;
+        // Run the controller's allocator on the converted pools.
         let forecast = Forecast::of(&after);
         for (name, status) in &forecast.pool_statuses {
             findings.extend(problems::of_pool(name, Some(status)));
@@ -191,7 +196,7 @@ fn with_converted(before: &Snapshot, pools: &[Value]) -> Result<Snapshot> {
     let mut after = before.clone();
     for pool in pools {
         let mut pool = AddressPool::deserialize(pool)?;
-        // Where pools overlap, the older one wins.
+        // Where pools overlap, the older one wins. An existing pool keeps its age, and a new one is the youngest.
         let existing = after
             .pools
             .get(&pool.name_any())
@@ -239,6 +244,7 @@ fn nothing_found(product: &Product, source: &Source, pool_object: Option<String>
 /// without a pool.
 fn leftover_claims(product: &Product, snapshot: &Snapshot) -> impl Iterator<Item = Finding> {
     let claims = snapshot.claims.iter();
+    // A claim counts as left over only while the cluster has no AddressPool.
     let leftover = claims.filter(|(_, claim)| snapshot.pools.is_empty() && claim.spec.state.is_some());
     leftover.map(move |(address, claim)| {
         let message = "FerroLB allocated it earlier, and removes it from the status of any other Service.";
@@ -277,6 +283,7 @@ fn compare(
             .collect();
         let object = format!("Service {key}");
         match eligibility {
+            // An earlier error already covers this Service.
             Eligibility::Eligible if objects_with_errors.contains(&object) => {}
             Eligibility::Eligible if loses_address(&change) => {
                 let message = format!(
@@ -290,6 +297,7 @@ fn compare(
                 );
                 findings.push(Finding::new(Reason::AddressChanges, object, message).with_fix(fix));
             }
+            // `change.cause` is set if the Service's request would not be met.
             Eligibility::Eligible if pools.len() > 1 && change.cause.is_none() => {
                 let message = format!(
                     "It keeps its addresses of the pools {}, but a new Service gets both families from one pool.",

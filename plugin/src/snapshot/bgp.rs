@@ -159,6 +159,7 @@ impl Snapshot {
         exports
     }
 
+    /// Whether an advertisement selects one of the address's Services, as the controller has recorded in the claim.
     fn applies(&self, advertisement: &Advertisement, address: IpAddr) -> bool {
         let holders = self
             .allocated_claim(address)
@@ -194,22 +195,29 @@ impl Snapshot {
     pub(crate) fn uses_bgp(&self, address: IpAddr) -> bool {
         if !self.covering(address).is_empty() {
             // During a migration, the previous load balancer advertises the pool until the first BGPPeer exists.
-            return !self.is_external(address) || !self.bgp.peer_names().is_empty();
+            let is_left_to_previous = self.is_external(address) && self.bgp.peer_names().is_empty();
+            return !is_left_to_previous;
         }
         let Some(claim) = self.allocated_claim(address) else {
             return false;
         };
-        if !self.is_bgp_unknown() {
-            return false;
-        }
-        // The configuration is unknown, so guess. An address with layer 2 may use BGP too if any session exists.
-        // One without layer 2 presumably uses BGP, unless its claim is unannounced for a reason other than a
-        // missing session.
+        self.is_bgp_unknown() && self.probably_uses_bgp(claim)
+    }
+
+    /// Guesses whether a claim's address uses BGP, while the BGP configuration is unknown.
+    fn probably_uses_bgp(&self, claim: &AddressClaim) -> bool {
         if self.has_layer2(claim) {
+            // Assume that the address uses BGP too if any speaker has a session.
             return self.sessions().next().is_some();
         }
-        let failed = claim_condition(claim, ANNOUNCED).filter(|condition| condition.status == "False");
-        failed.is_none_or(|condition| condition.reason == Unannounced::NoBGPSession.as_str())
+        match claim_condition(claim, ANNOUNCED) {
+            // The address is unannounced. Only the reason `NoBGPSession` shows that it is meant for BGP.
+            Some(condition) if condition.status == "False" => {
+                condition.reason == Unannounced::NoBGPSession.as_str()
+            }
+            // The address seems to work without layer 2, which leaves BGP.
+            _ => true,
+        }
     }
 
     /// Whether an address uses BGP and not layer 2. Such an address has no owner.
@@ -223,6 +231,7 @@ impl Snapshot {
     /// The nodes with an established session for an address, although some may withhold it. `None` if that is unknown.
     pub(crate) fn connected_nodes(&self, address: IpAddr) -> Option<Vec<&str>> {
         if self.health.is_stopped {
+            // No speaker is running.
             return Some(Vec::new());
         }
         let reports = &self.node_states.current;
@@ -257,16 +266,16 @@ impl Snapshot {
         address
     }
 
-    /// Whether BGP or another program serves an address, by the controller's rule. If the sessions are unknown, the
-    /// claim's condition decides.
+    /// Whether BGP or another program serves an address, so that it needs no layer 2 owner.
     pub(crate) fn is_served_without_owner(&self, ip: IpAddr) -> bool {
-        let address = self.address(ip);
-        // The rule takes a list of nodes, but one session is enough. Pass a single made-up node that has a session
-        // if any real node does.
-        let mut best = Node::default();
-        best.has_session = self.connected_nodes(ip).map(|nodes| !nodes.is_empty());
-        let verdict = address.verdict(&[best]);
-        verdict.is_served.unwrap_or(verdict.reason.is_none())
+        // `Address::verdict` judges a list of nodes. A session on any node is enough, so one entry can stand for the
+        // whole cluster. Its `has_session` is `None` if the sessions are unknown.
+        let mut any_node = Node::default();
+        any_node.has_session = self.connected_nodes(ip).map(|nodes| !nodes.is_empty());
+        let verdict = self.address(ip).verdict(&[any_node]);
+        // With unknown sessions, the verdict is open and only repeats the failure that the claim reports, if any.
+        let claim_reports_no_failure = verdict.reason.is_none();
+        verdict.is_served.unwrap_or(claim_reports_no_failure)
     }
 
     /// Whether the speakers advertise an address by BGP.

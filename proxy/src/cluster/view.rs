@@ -179,7 +179,8 @@ pub(crate) fn report(lease: Lease) -> Option<Report> {
     let details = Details::from_lease(&lease)?;
     let [ipv4, ipv6] = Family::ALL.map(|family| {
         let mut details = details.family(family).clone();
-        // Each proxy derives the Services' steps itself. Dropping a peer's saves memory and syncs.
+        // Each proxy works out every Service's path itself. Dropping the peer's results saves memory, and avoids
+        // recomputing the rules when they change.
         details.services.clear();
         details
     });

@@ -60,7 +60,8 @@ impl Sender {
     /// Sends a probe. `node` is this node's address, and `target` is the number of the probe's endpoint, if it has one.
     pub(super) fn send(&self, probe: &Probe, node: IpAddr, target: u16) -> Result<(), SendError> {
         if probe.via == node {
-            // No peer is involved, so the probe starts as if one had just returned it.
+            // A probe normally goes to the peer `via`, which sends it back. This one uses no peer, so it starts as
+            // if it had just come back.
             return self.inject(&encode(probe, node, Phase::Returned, target), node);
         }
         self.send_via(&encode(probe, node, Phase::Probe, target), probe.via)

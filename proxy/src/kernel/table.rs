@@ -180,6 +180,7 @@ impl Table {
             }
             self.audited_generation = generation;
         }
+        // An interrupted audit must run again. After damage, forgetting the ruleset forces a reload.
         match self.audit().compare(applied, should_stop) {
             Ok(Outcome::Intact) => {}
             Ok(Outcome::Interrupted) => self.audited_generation = None,

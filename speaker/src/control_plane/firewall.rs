@@ -1,7 +1,8 @@
 //! Detects a firewall that accepts every connection whose destination was translated, as firewalld does.
 //!
-//! The VIP is delivered by DNAT, so such a firewall would expose all the node's ports at the VIP, and `rules` must
-//! work around it. Other firewalls filter the VIP's traffic like the node's own.
+//! The control plane VIP is delivered by DNAT, so such a firewall would expose all the node's ports at the VIP. If one
+//! is found, the VIP's nftables rules first show it each client's packet without DNAT, and translate only for the
+//! clients that it accepts. Other firewalls filter the VIP's traffic like the node's own.
 
 use std::hash::{DefaultHasher, Hasher as _};
 use std::io;
@@ -46,7 +47,9 @@ impl Firewall {
     }
 
     /// A hash of the rules of a firewall that accepts translated connections; `None` if there is no such firewall.
-    /// The rules are read only after a change.
+    ///
+    /// The hash lets the caller notice an edit of the firewall, after which it may accept different clients. The rules
+    /// are read again only if the kernel's generation number, which counts nftables transactions, has changed.
     pub(super) fn fingerprint(&mut self) -> Option<u64> {
         let generation = self.sockets[0].generation();
         if self.generation != generation {
@@ -145,6 +148,7 @@ fn is_translation_test(attribute: &ExpressionAttribute) -> bool {
         mask.is_some_and(|mask| u16::from_ne_bytes(*mask) & STATE_DNAT != 0)
     };
     match expression_type.as_str() {
+        // `numbers` encodes the one netlink attribute to look for: the key `status`.
         "ct" => numbers(&[(NFTA_CT_KEY, libc::NFT_CT_STATUS as u32)])
             .iter()
             .all(|key| attributes.contains(key)),

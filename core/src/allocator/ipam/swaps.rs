@@ -45,7 +45,7 @@ pub(crate) struct Swap {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Swaps {
-    /// The Services that hold addresses, and are refused the different addresses or pool that they should move to.
+    /// The possible members of a cycle. Each Service holds an address, wants another address or pool, and was refused.
     blocked: BTreeSet<ServiceKey>,
     /// Whether a cycle may have formed since the last search.
     needs_search: bool,
@@ -67,6 +67,7 @@ impl Swaps {
         let ServiceEntry {
             service, decision, ..
         } = entry;
+        // `RequestOverridden` only says that a reservation took precedence over the request, which no swap changes.
         let is_refused = decision
             .refusal
             .as_ref()
@@ -80,6 +81,7 @@ impl Swaps {
             self.remove(&service.key);
             return;
         }
+        // A Service without an address blocks no other. It keeps a started swap, in order to take its new address.
         if decision.addresses.is_empty() {
             self.blocked.remove(&service.key);
         } else {
@@ -124,18 +126,20 @@ impl Ipam {
         }
         // A Service must not give up its address and then get none. Drop the moves that would exceed a quota, or
         // whose target a pending Service could take first. Other moves may depend on the dropped ones, so repeat.
-        // The result lists the holders that must leave an address to make room in a quota.
-        let mut leaving = loop {
+        let quotas = loop {
             retain_deadlocked(&mut moves);
             let mut quotas = self.check_quotas(&moves);
             quotas.refused.extend(self.services_with_rivals(&moves));
             if quotas.refused.is_empty() {
-                break quotas.leaving;
+                break quotas;
             }
             for key in &quotas.refused {
                 moves.remove(key);
             }
         };
+        // Collect each Service that must give up an address, with that address. Some make room in a quota, and the
+        // others hold the target of a move.
+        let mut leaving = quotas.leaving;
         for (key, planned) in moves {
             for (holder, address) in planned.blockers {
                 self.swaps.start(&key, now).takes.insert(address);

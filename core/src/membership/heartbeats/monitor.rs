@@ -89,7 +89,7 @@ impl Monitor {
 
     /// Whether the monitor can be removed: no heartbeat is expected and the member is not suspected.
     pub(super) const fn is_idle(&self) -> bool {
-        self.is_only_reported() && self.probe.is_none()
+        !self.is_sending && !self.is_down_in_swim && self.probe.is_none()
     }
 
     pub(super) const fn is_probing(&self) -> bool {

@@ -35,8 +35,8 @@ use crate::time::Time;
 const STARTUP_DELAY: Duration = Duration::from_millis(50);
 /// The interval for polling the peer, or looking for one.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a snapshot is preferred to local state that lacks only endpoints. Every starting speaker gets a snapshot,
-/// so without a limit none would return to its watches while EndpointSlices cannot be listed.
+/// How long a speaker keeps its snapshot once all its own lists have arrived except the EndpointSlices. If those can
+/// never be listed, the limit stops the speakers from copying old state from each other forever.
 const ENDPOINTS_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many requests may go unanswered before another peer is tried. They take about 1 s.
 const MAX_RETRIES: u32 = 10;
@@ -121,8 +121,8 @@ impl StateTransfer {
             return Some(Arc::clone(local));
         }
         let is_watching = local.complete && !local.is_outdated;
-        // Claims with policy Local are omitted until endpoints are listed. Dropping the snapshot before then would
-        // release their VIPs.
+        // Use the local state if the watches work. A speaker with a snapshot also waits for its endpoints: until they
+        // are listed, the local state omits the claims with policy Local, so switching would release their VIPs.
         if is_watching && (local.are_endpoints_listed || !self.uses_snapshot()) {
             self.stop(timers);
             return Some(Arc::clone(local));
@@ -132,6 +132,7 @@ impl StateTransfer {
         } else {
             self.endpoints_deadline = None;
         }
+        // `adopted` is the state that the election currently uses.
         if !view.adopted().complete {
             return None;
         }
@@ -165,6 +166,7 @@ impl StateTransfer {
         }
         let server = self.best_server(peers, local);
         if self.server != server {
+            // Tell the new server the hash of the state in use, so that it need not send an identical snapshot.
             let has_state = server.is_some() && view.adopted().complete;
             let known_revision = has_state.then(|| Snapshot::new(view.adopted()).revision());
             self.download = Download::new(known_revision);
@@ -191,6 +193,7 @@ impl StateTransfer {
     fn best_server(&self, peers: &Peers, local: &ClusterState) -> Option<NodeName> {
         let (node, _) = peers
             .profiles()
+            // Skip the peers that are only just starting, or are shutting down.
             .filter(|(_, profile)| matches!(profile.stage, Stage::Syncing | Stage::Ready))
             .filter(|(_, profile)| profile.follows_api || !local.complete)
             .max_by_key(|&(node, profile)| {
@@ -240,7 +243,8 @@ impl StateTransfer {
             self.unreadable.clone_from(&self.server);
             return None;
         };
-        // A snapshot without endpoints lacks the claims with policy Local.
+        // Reject a snapshot that lacks the endpoints if the state in use has them. Adopting it would drop the claims
+        // with policy Local.
         if !cluster.are_endpoints_listed && view.adopted().are_endpoints_listed {
             return None;
         }
@@ -277,6 +281,7 @@ impl StateTransfer {
         outbox: &mut Outbox,
     ) {
         if view.adopted().complete {
+            // An outdated snapshot only serves to finish a download in progress. Otherwise encode a new one.
             self.cache.take_if(|snapshot| !snapshot.can_answer(wanted));
             let snapshot = self.cache.get_or_insert_with(|| Snapshot::new(view.adopted()));
             for part in snapshot.answer(wanted) {
@@ -301,6 +306,7 @@ impl StateTransfer {
 fn with_node_state(snapshot: ClusterState, local: &ClusterState) -> Arc<ClusterState> {
     Arc::new(ClusterState {
         interfaces: local.interfaces.clone(),
+        // The subnets of this node's links that are down.
         away: local.away.clone(),
         is_proxy_unhealthy: local.is_proxy_unhealthy,
         ..snapshot

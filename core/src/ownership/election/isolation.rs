@@ -43,7 +43,8 @@ const FORMER_OWNER_BID: u64 = 2;
 /// The epochs that a node adds if it served clients meanwhile. This beats a former owner that did not.
 const SERVING_BID: u64 = 2 * FORMER_OWNER_BID;
 
-/// The silence after which the only peer counts as lost. Packet loss rarely explains three missing digests in a row.
+/// The silence after which the only peer counts as lost. It spans three periodic gossip messages (digests), and packet
+/// loss rarely explains three missing ones in a row.
 const CUT_OFF_AFTER: Duration = Duration::from_millis(1_400);
 
 /// How long before a contact a client's request must have arrived to prove that this node was not isolated. When a
@@ -67,8 +68,9 @@ pub(crate) struct Isolation {
     peer_count: usize,
     /// A local link came up, or this speaker started, since the last contact.
     link_came_up: bool,
-    /// A peer failed while the others were silent too. The others still count as live, and would get this node's new
-    /// records as soon as the port opens, so the records are demoted from the start.
+    /// This node suspects that it is isolated, because one peer failed while the others were silent too. The silent
+    /// peers still count as live, and would get this node's new records as soon as its switch port opens. New records
+    /// are therefore demoted at once, without waiting for a rejoin.
     is_suspected: bool,
     /// The first client request received without a live peer.
     served_at: Option<Time>,
@@ -90,8 +92,8 @@ struct Rejoin {
 
 #[derive(Clone, Debug)]
 enum Phase {
-    /// The ports of former owners may be about to open. This node does not answer for the VIPs that it took from peers,
-    /// and takes no more from a peer that it has not `met` again.
+    /// The former owners may be alive behind switch ports that are about to open. This node stays silent for the VIPs
+    /// that it took from peers. It takes further VIPs only from the peers in `met`, which it has heard again.
     ExpectingOwners { met: BTreeSet<NodeName> },
     /// This node answers for all its VIPs, but still loses them to any regular record that arrives.
     AwaitingRecords,
@@ -144,7 +146,8 @@ impl Gap {
     /// ownership, if this node took the VIP or raised its epoch during the gap.
     fn bid(&self, raised: Option<&PreviousOwnership>) -> u64 {
         let mut increase = 0;
-        if raised.is_none_or(|previous| previous.was_own) {
+        let was_owner_before_gap = raised.is_none_or(|previous| previous.was_own);
+        if was_owner_before_gap {
             increase += FORMER_OWNER_BID;
         }
         if self.has_served {
@@ -302,7 +305,8 @@ impl Isolation {
     }
 
     fn start_rejoin(&mut self, now: Time, gap: &Gap, contact: Contact<'_>, timers: &mut Timers) {
-        // A peer that has restarted was really down, so this node was probably the only survivor.
+        // A peer that kept running suggests that the former owners are alive too, so wait for them. If the peer has
+        // restarted instead, it was really down, and this node was probably the only survivor.
         let phase = if gap.was_alone && !contact.has_restarted {
             Phase::ExpectingOwners {
                 met: BTreeSet::from([contact.node.clone()]),
@@ -348,6 +352,7 @@ impl Isolation {
         epoch: Epoch,
         state: RecordState,
     ) -> (Epoch, RecordState) {
+        // `Held` and `Tentative` are the states in which this node asserts ownership.
         match (self.demoted(vip), state) {
             (Some((epoch, slot)), RecordState::Held { .. }) => (epoch, RecordState::Held { slot }),
             (Some((epoch, slot)), RecordState::Tentative { .. }) => (epoch, RecordState::Tentative { slot }),
@@ -376,6 +381,7 @@ impl Isolation {
         timing: &Timing,
     ) -> bool {
         self.rejoin.as_ref().is_some_and(|rejoin| {
+            // Each peer's digest says which records it has. The last test checks that none is still awaited.
             cluster.nodes.keys().all(|node| peers.is_live(node))
                 && peers.all_sent_digest_after(rejoin.since)
                 && peers.awaits_records_until(now, timing).is_none()

@@ -70,6 +70,7 @@ impl Ownership {
         }
         let has_changed = self.waits.set_peer(node, state);
         if has_changed && !self.lifecycle.has_left() {
+            // Reconsider the VIPs whose move is being delayed, because the reason for the delay may be gone.
             self.requeue_waiting();
             self.reconcile(now);
         }

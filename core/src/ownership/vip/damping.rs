@@ -126,7 +126,8 @@ impl HoldDown {
         self.since = None;
     }
 
-    /// Backs off after a failed offer. The target has a different view, which may last.
+    /// Backs off after the target node refused the VIP or did not reply. That node sees the cluster differently, and may
+    /// do so for a long time.
     pub(crate) fn note_declined(&mut self, now: Time, timing: &Timing) {
         self.retry_at = now + timing.hold_down * (1 << self.declines.min(MAX_DECLINE_DOUBLINGS));
         self.declines += 1;
@@ -134,8 +135,8 @@ impl HoldDown {
 }
 
 /// The backoff for raising an owner's *epoch*, the number that decides between competing owners. An owner that learns
-/// of a higher epoch is *outbid*, and raises its own above it. Without a backoff, two owners that share only the
-/// claim's status or a third peer would do that continuously.
+/// of a higher epoch is *outbid*, and raises its own above it. Two owners that cannot reach each other may still see
+/// each other's epochs, in the claim's status or through a third peer. Without a backoff, they would raise continuously.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct RaiseBackoff {
     raises: u32,

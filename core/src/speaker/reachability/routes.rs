@@ -18,8 +18,8 @@ use crate::ownership::Ownership;
 use crate::placement::default_route;
 use crate::time::Time;
 
-/// How long no further route must go missing before any is confirmed. When a router restarts, the nodes lose their routes
-/// at slightly different times.
+/// The wait after the latest loss of a route, before the missing routes are confirmed. When a router restarts, the
+/// nodes lose their routes at slightly different times.
 const DEBOUNCE: Duration = Duration::from_secs(2);
 
 /// How long a router may take to restart, and to give every node its route back.
@@ -85,7 +85,8 @@ impl MissingRoutes {
         self.corrected_until.retain(|_, until| now < *until);
         let mut missing = self.unlisted.clone();
         missing.retain(|route| !self.corrected_until.contains_key(route));
-        if !missing.is_subset(&self.missing) {
+        let has_new_loss = !missing.is_subset(&self.missing);
+        if has_new_loss {
             self.last_loss_at = now;
         }
         self.confirmed.retain(|route| missing.contains(route));
@@ -110,8 +111,8 @@ impl MissingRoutes {
         lost.retain(|route| match self.blame.get(route) {
             Some(Blame::Undecided | Blame::Router { .. }) => true,
             Some(Blame::Node) => false,
-            // This speaker has never seen the route, so the node may never have had one. But if several nodes lack
-            // theirs and none has one, this speaker may have started while the router was down.
+            // This speaker has never seen the route. It counts as lost only if all of several nodes lack theirs,
+            // which suggests that this speaker started while the router was down.
             None => is_total_outage && affects_several_nodes,
         });
         let tally = Tally {

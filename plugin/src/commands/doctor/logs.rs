@@ -60,6 +60,7 @@ fn is_working(snapshot: &Snapshot, pod: &Pod) -> bool {
 /// history.
 async fn read_log(client: &Client, pod: &Pod) -> Log {
     let api = client.api::<core::Pod>().constrain(&pod.namespace);
+    // Returns `None` on a timeout. A pod that no longer exists has an empty log.
     let read = async |since_seconds| {
         let params = LogParams {
             container: Some("speaker".to_owned()),
@@ -197,7 +198,12 @@ fn missing_peers<'a>(node: &str, nodes: &[&'a str], history: &str) -> Vec<&'a st
         let last = changes
             .iter()
             .rfind(|(member, _)| member.as_deref() == Some(*peer));
-        *peer != node && last.map_or(covers_startup, |(_, is_up)| !is_up)
+        let is_down = match last {
+            Some((_, is_up)) => !is_up,
+            // The log never mentions the peer. That is conclusive only if it reaches back to the speaker's start.
+            None => covers_startup,
+        };
+        *peer != node && is_down
     };
     nodes.iter().copied().filter(is_missing).collect()
 }

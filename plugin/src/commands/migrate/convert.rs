@@ -59,13 +59,15 @@ pub(super) fn objects(config: Config) -> Result<(Vec<Value>, Bgp, Vec<Finding>)>
     // BGP objects are dropped in that case, because a subset could send routes that MetalLB does not.
     if bgp.is_optional && has_errors(&found) {
         bgp = Bgp::default();
+        // Turn the errors into warnings, and report that BGP is left out.
         leave_out(&mut found);
     }
     findings.extend(found);
     Ok((pools, bgp, findings))
 }
 
-/// Leaves out, with an error, each object that the API server or a speaker would reject.
+/// Returns the manifests of the valid objects, and adds their parsed form to `configs`. An object that the API server
+/// or a speaker would reject gets an error in `findings` instead.
 fn validated<K: CustomResourceExt + DeserializeOwned, T, E: Display>(
     objects: Vec<BgpObject>,
     validate: impl Fn(&K) -> Result<T, E>,
@@ -171,7 +173,7 @@ fn exceeded_limit(schema: Option<&Value>, value: &Value, split: &str) -> Option<
                 Some(format!("[{index}]{rest}"))
             }),
         },
-        // The length of a placeholder means nothing.
+        // The text has an unexpanded template expression or variable, so its final length is unknown.
         Value::String(text) if Placeholder::find(text).is_some() => None,
         Value::String(text) => exceeded("maxLength", text.len())
             .map(|limit| format!(" would be {text:?}, and the limit is {limit} characters. Correct it")),
@@ -196,7 +198,7 @@ fn spec(pool: &Pool) -> Value {
         .layer2
         .iter()
         .map(|layer2| entry(&names.unique_label(&layer2.name), layer2));
-    // An empty list must stay, because it differs from an absent one.
+    // Bypass `object`, which drops empty lists: an empty `layer2` disables announcements, unlike an absent one.
     if let Some(fields) = fields.as_object_mut() {
         fields.insert("layer2".to_owned(), layer2.collect());
     }

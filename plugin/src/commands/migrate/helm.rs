@@ -69,6 +69,7 @@ impl Merger<'_> {
         findings: &mut Vec<Finding>,
     ) -> Result<Vec<Values>> {
         let mut tree = Value::Null;
+        // Descriptions of the parts that the input lacks.
         let mut unread = Vec::new();
         let mut errors = Vec::new();
         for layer in &release.layers {
@@ -85,13 +86,16 @@ impl Merger<'_> {
             let values = tree.get(name).filter(is_enabled)?;
             Some((Some(name), values.clone()))
         };
+        // Each entry is the name of the product's chart, if known, and the values for that chart.
         let mut trees: Vec<_> = product.charts.iter().copied().filter_map(subchart).collect();
         let chart = release.chart.map(chart_name);
         let is_named = chart.unwrap_or(&release.name).contains(product.name);
+        // A renamed copy of the chart is recognized by a top-level value that only this product has.
         let is_renamed = product.unique_value.is_some_and(|key| tree.get(key).is_some());
         let has_typical_values = chart.is_none() && (product.is_values)(&tree);
         let is_product = is_named || is_renamed || has_typical_values;
         if trees.is_empty() && is_product {
+            // An unknown chart may render further objects, which cannot be derived from its values.
             if let Some(chart) = chart.filter(|chart| !product.charts.contains(chart)) {
                 unread.push(format!("The objects that the chart {chart} renders"));
             }
@@ -158,6 +162,7 @@ impl Merger<'_> {
                     )));
                 };
                 self.used.insert(ptr::from_ref(object));
+                // Without a target path, the text is a values file. With one, it is one value, as in `helm --set`.
                 match reference.target {
                     "" => merge_text(tree, object, reference.key, &text)?,
                     path => {
@@ -229,6 +234,7 @@ fn chart_name(reference: &str) -> &str {
         .next()
         .unwrap_or_default();
     let name = last.split([':', '@', '.']).next().unwrap_or_default();
+    // `name-1.0.tgz` has been cut to `name-1`, so remove the major version too.
     let is_major = |text: &str| text.trim_start_matches('v').parse::<u32>().is_ok();
     name.rsplit_once('-')
         .filter(|(_, end)| is_major(end))

@@ -7,7 +7,7 @@
 //! | The peer | Its state |
 //! |---|---|
 //! | Answers for both permits | `Up` |
-//! | Also answers heartbeats, as rules do that hear none from their own proxy | `Standby` |
+//! | Also answers heartbeats, which shows that its proxy has stopped and its rules run unattended | `Standby` |
 //! | Answers only for `Established` | `Expired` |
 //! | Has missed four probe intervals, and is *removed* | `Suspect`, and `Down` after the grace period |
 //! | Answers again after being `Down` | `Answering`, then `Joining`, then `Up` |
@@ -202,17 +202,18 @@ impl Liveness {
         }
     }
 
-    /// Whether a refused probe makes the peer absent at once. A peer that was silent first, or that had rules, is
-    /// probably booting, and its proxy is about to start.
+    /// Whether a refused probe makes the peer absent at once. That holds if the refusal is the first result for a peer
+    /// that had no rules. Any other peer that refuses is probably rebooting, and gets time to start its proxy.
     fn is_absent_on_refusal(&self) -> bool {
         self.state().is_none() && self.proxy == PeerProxy::Unknown { had_rules: false }
     }
 
     /// Whether a removed peer's silence counts toward [`ABSENT_AFTER`].
     ///
-    /// An absent peer's Services fall back to kube-proxy, which is harmful if the node is dead and still has endpoints.
-    /// So silence does not count if the proxy ran until the end, which indicates a dead node. Nor does it count during
-    /// an API server outage, when Kubernetes cannot remove endpoints.
+    /// An absent peer's Services fall back to kube-proxy, which would send traffic to a dead node's remaining endpoints.
+    /// Silence therefore counts only if both of these hold:
+    /// - The peer may merely lack a proxy. If its proxy ran until the silence began, the node is probably dead.
+    /// - The API server works, so Kubernetes can remove the endpoints of a dead node.
     fn may_become_absent(&self, watches_work: bool) -> bool {
         self.proxy != PeerProxy::Running && watches_work
     }
@@ -224,6 +225,7 @@ impl Liveness {
             Presence::Removed => Presence::AliveFor(length),
             Presence::AliveFor(time) => Presence::AliveFor(time.saturating_add(length)),
         };
+        // This timer stays at zero while the peer is removed, so that a returning peer does not appear `Expired`.
         self.since_new_permit = if is_removed || replies.permits.contains(&Permit::New) {
             Duration::ZERO
         } else {

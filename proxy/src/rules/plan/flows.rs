@@ -37,8 +37,8 @@ use crate::steering::Host;
 /// How long a flow is remembered after its first packet. Conntrack does the same for UDP.
 const NEW_FLOW_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long an idle TCP connection is remembered; its hash or a search finds it later. The entry node does not see the
-/// server's reset, so a connection that ends that way takes up room for as long.
+/// How long an idle TCP connection is remembered. Afterwards, its node is found again by hashing or by asking the peers.
+/// A connection that the server resets also stays this long, because replies bypass the entry node.
 const IDLE_TCP_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How long [`Recent`] has a TCP connection.
@@ -68,7 +68,8 @@ pub(super) fn chains(host: &Host) -> [(Chain, Vec<Rule>); 6] {
     ]
 }
 
-/// Sends a notice to each of these peers. The last rule changes the TTL again, so that the original is no notice.
+/// Sends a notice to each of these peers, by marking the packet as a notice and copying it. The last rule takes that
+/// mark off the original packet.
 pub(super) fn notify(audience: &[IpAddr]) -> Vec<Rule> {
     let copies = audience.iter().map(|peer| vec![Enter(Notice), Copy(*peer)]);
     copies.chain([vec![Enter(Final)]]).collect()
@@ -119,6 +120,7 @@ fn follow_tcp() -> Vec<Rule> {
             RefreshFor(Recent, RECENT_TCP_TIMEOUT),
             TO_SELECTED,
         ],
+        // No record names a live peer. Clear the selection, and leave the packet to the later chains.
         vec![TCP, Deselect, ACCEPT],
     ]
 }
@@ -126,13 +128,16 @@ fn follow_tcp() -> Vec<Rule> {
 fn follow_udp() -> Vec<Rule> {
     vec![
         vec![Select(Recent)],
-        // Unlike a TCP connection, a UDP flow ends with its endpoint. The record counts only while its node has flows
-        // of the port and is alive, and while a proxy keeps these rules current.
+        // Unlike a TCP connection, a UDP flow ends with its endpoint. The record is ignored in three cases.
+        // The recorded node no longer has flows of this Service port.
         vec![NotIn(TrackingNodes), Deselect, ACCEPT],
+        // The recorded node is down.
         vec![NotIn(Set::Live), Deselect, ACCEPT],
+        // The proxy has stopped keeping these rules current.
         vec![NotIn(NEW_PERMIT), Deselect, ACCEPT],
         // A DNS flow never becomes a session.
         vec![In(Dns), RefreshFor(Recent, NEW_FLOW_TIMEOUT), TO_SELECTED],
+        // Renew the flow's records at most once a second.
         vec![NotIn(Throttled), Refresh(Recent), Refresh(Sessions), THROTTLE],
         vec![TO_SELECTED],
     ]
@@ -168,6 +173,7 @@ fn keep() -> Vec<Rule> {
         vec![Remove(Sessions), phase(Direct), THROTTLE],
         // Without a local endpoint, kube-proxy takes the flow.
         vec![NotIn(Set::Hosted), ACCEPT],
+        // A local endpoint serves the flow, so remove it from `Diverted`, the flows left to kube-proxy.
         vec![Remove(Set::Diverted), goto(Chain::Announce)],
     ]
 }
@@ -176,7 +182,9 @@ fn keep() -> Vec<Rule> {
 fn announce() -> Vec<Rule> {
     vec![
         vec![In(Throttled), RETURN],
+        // The flow is on this node, so forget the records that name a peer.
         vec![Remove(Connections), Remove(Recent), UDP, Remove(Sessions)],
+        // `Dispatch` looks the packet up in a verdict map. Here that runs the port's `notify` rules.
         vec![THROTTLE, Dispatch(Audiences)],
         // The previous rule has added the flow, unless the set is full.
         vec![NotIn(Throttled), NoteFull(Throttled)],
@@ -190,11 +198,12 @@ fn learn() -> Vec<Rule> {
         vec![NotIn(ESTABLISHED_PERMIT), DROP],
         // A client can forge a notice, so the Service's source ranges apply.
         vec![Dispatch(Set::Firewalls)],
-        // A TCP connection that a search has found.
+        // A TCP segment after the SYN: the nodes have searched for its connection, and the sender has it.
         [vec![MidStream], record_sender(Connections, NEW_FLOW_TIMEOUT)].concat(),
         [vec![MidStream], record_sender(Recent, RECENT_TCP_TIMEOUT)].concat(),
         vec![MidStream, DROP],
-        // A client with session affinity. A SYN or a DNS query announces nothing else.
+        // If the port has session affinity, record the client's node. That is the only purpose of a notice that is a
+        // SYN or a DNS query, so those end here.
         vec![Dispatch(Set::Affinities)],
         vec![TCP, DROP],
         vec![In(Dns), DROP],

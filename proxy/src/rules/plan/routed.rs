@@ -53,8 +53,9 @@ pub(super) fn add(ruleset: &mut Ruleset, steering: Steering<'_>) {
 
 /// Removes a connection from the maps that cache its node, if that node no longer has flows of the port.
 ///
-/// The router may send packets to a node without a pod, which the peers do not tell where connections are. That node
-/// caches its own guess, which may be a peer that only relays the connection, and can do so only while it has flows.
+/// The router may send packets to a node without a pod, say n1. The peers do not tell n1 where connections are, so n1
+/// caches a guess, say n2. n2 may only be relaying the connection to n3. It stops relaying once it has no flows of the
+/// port and leaves `TrackingNodes`, so n1 must then forget its guess.
 fn forget_outdated_record() -> [Rule; 2] {
     [
         vec![
@@ -112,6 +113,7 @@ fn drop_unserved(host: &Host, routed: &Routed) -> Vec<Rule> {
             DROP,
         ]
     };
+    // A packet whose destination was translated has been taken by a Service.
     let mut rules = vec![vec![Translated, ACCEPT]];
     for &prefix in &routed.aggregates {
         rules.push(drop_if(DestinationIn(prefix)));
@@ -131,6 +133,7 @@ fn from_lan(router: IpAddr, ports: &[ServicePort]) -> Vec<Rule> {
     for vip in host_network_vips {
         rules.push(vec![DestinationIn(vip.into()), RETURN]);
     }
+    // `Enter` sets a TTL that is not an initial one, so the packet is not redirected again when it returns.
     for ttl in INITIAL_TTLS {
         rules.push(vec![Ttl(ttl..=ttl), Enter(Phase::ToRouter), Forward(router)]);
     }

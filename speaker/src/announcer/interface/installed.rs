@@ -105,6 +105,7 @@ impl<'a> Installed<'a> {
             ..
         } = shared;
         let index = interface.index;
+        // The kinds of traffic to receive. Pings and DHCP are optional.
         let listens = Listen::needed(settings.answers_pings, shared.dhcp.is_some());
         Ok(Self {
             sockets: Sockets::take(sockets, index, listens).map_err(Stop::of_take)?,
@@ -167,6 +168,7 @@ impl<'a> Installed<'a> {
 
         self.rejoin_all_if_due(has_flapped);
         let retry_delay = self.join_groups(&mut wanted, &mut conflict_probes);
+        // Log the new VIPs before their first frame, and leave the groups that are no longer needed.
         self.handle.mark_announced(plan, wanted.keys().copied());
         let joined = only_v6(wanted.keys().chain(awaiting_first_use(&conflict_probes)));
         self.groups.leave_all_but(joined);
@@ -234,7 +236,8 @@ impl<'a> Installed<'a> {
         let is_joined = |vip: &IpAddr| match vip {
             IpAddr::V4(_) => true,
             IpAddr::V6(v6) => refused.get(v6).is_none_or(|error| {
-                // A VIP that only waits for its batch stays announced.
+                // Groups are joined in batches, and `WouldBlock` means that this join was put off to a later one. A
+                // VIP that is already announced stays so meanwhile.
                 error.kind() == io::ErrorKind::WouldBlock && announced.contains(vip)
             }),
         };

@@ -104,6 +104,7 @@ impl Vip {
     pub(super) fn update(&mut self, now: Time, local: Local, members: &Members, phase: Phase) -> Handling {
         self.local = local;
         // `members.interfaces` has an entry for every live peer, even one that is still starting.
+        // This node is alone if it has no peers, or all of them are unresponsive.
         let is_alone = members
             .interfaces
             .keys()
@@ -115,7 +116,7 @@ impl Vip {
         self.previous
             .set_announcement(now, &self.node, self.local.announcement.as_ref());
         self.follow_peers(now, members);
-        // Legacy owners get the same benefit of the doubt, in every phase but normal service.
+        // Likewise, legacy owners do not expire while this node is alone and not serving normally.
         let may_be_cut_off = is_alone && phase != Phase::Serving;
         self.expire_legacy_owners(now, may_be_cut_off);
         if self.local.is_on_interface {
@@ -172,6 +173,7 @@ impl Vip {
             node_address: self.local.node_address,
             is_on_interface: self.local.is_on_interface,
             has_unmapped_ports: self.local.has_unmapped_ports,
+            // Prefer the first legacy owner by name. Without one, return the VIP to a recovered previous owner.
             move_to: legacy_owners.min().or(self.previous.return_to()).cloned(),
         }
     }
@@ -187,6 +189,7 @@ impl Vip {
     /// Forgets the legacy owners that have neither gossiped nor served for [`TAKE_OVER_DELAY`]. Otherwise no other
     /// node would ever take the VIP. Their silence proves nothing while this node is cut off.
     fn expire_legacy_owners(&mut self, now: Time, is_cut_off: bool) {
+        // Restart the countdown if the silence proves nothing, or a legacy owner has just accepted a connection.
         if is_cut_off || self.local.has_reached_legacy_owner {
             self.legacy_owners_expire_at = None;
         }

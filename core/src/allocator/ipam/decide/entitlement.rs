@@ -102,6 +102,7 @@ impl Finder<'_> {
         let mut known: SmallSet<IpAddr> = self.table.addresses_of(&self.service.key).collect();
         known.extend(in_status.iter().chain(self.address_record).copied());
         known.extend(self.table.reserved_for(&self.service.key));
+        // Add the wanted addresses that another Service has released, where this one may skip the quarantine.
         let swapped = self.swap.into_iter().flat_map(|swap| &swap.takes);
         known.extend(
             self.requested
@@ -123,9 +124,12 @@ impl Finder<'_> {
     fn drop_over_quota(self, entitlements: &mut Vec<Entitlement>) {
         entitlements.sort_unstable();
         let key = &self.service.key;
+        // The number of addresses per pool that this Service keeps so far. The strongest entitlements count first.
         let mut taken: BTreeMap<PoolName, u32> = BTreeMap::new();
         entitlements.retain(|entitlement| {
             let state = self.table.get(entitlement.address);
+            // Two kinds of address use no quota here: one that the Service does not hold yet, and one that already
+            // counts for another Service of the namespace.
             if !entitlement.relation.is_held() || state.is_some_and(|state| state.is_shared_in_namespace(key))
             {
                 return true;
@@ -145,9 +149,11 @@ impl Finder<'_> {
     fn entitlement(self, address: IpAddr, is_in_status: bool) -> Option<Entitlement> {
         let table = self.table;
         let pools = self.pools;
+        // An address that an outside host uses is given up, unless the user chose that very address.
         if self.conflicted.contains(address) && !self.is_requested_or_reserved(address) {
             return None;
         }
+        // The table has an entry only for an address that is in use.
         let (relation, pool) = match table.get(address) {
             None if is_in_status => (Relation::InStatus, table.layout().pool_of(address)?),
             // Another Service has the address in its status.
@@ -267,8 +273,8 @@ impl Finder<'_> {
         } else {
             return self.relation_as_joiner(address, state);
         };
-        // The Service already uses the address, or would be its only holder. The pool's rule against sharing
-        // across namespaces applies to neither case.
+        // The pool's rule against sharing across namespaces only stops newcomers from joining others. Here the Service
+        // already uses the address or would be its only holder, so `CrossNamespace` waives that rule.
         self.fits_holders(address, state, Sharing::CrossNamespace)
             .then_some(relation)
     }
@@ -311,8 +317,8 @@ impl Finder<'_> {
     /// because a user who can edit the Service can forge it.
     fn is_adopted(self, address: IpAddr, state: &AddressState) -> bool {
         let in_status = self.table.in_status();
-        state.claim.is_none()
-            && state.ever_listed.is_empty()
+        let is_never_claimed = state.claim.is_none() && state.ever_listed.is_empty();
+        is_never_claimed
             && !state.holders.is_empty()
             && state
                 .holders

@@ -35,6 +35,7 @@ impl AddressTable {
         }
         self.by_service
             .replace(address, &before.services, &after.services);
+        // The beneficiaries are the Services that the address is reserved for.
         self.reservations
             .replace(address, &before.beneficiaries, &after.beneficiaries);
         if before.charge != after.charge {
@@ -73,7 +74,8 @@ impl AddressTable {
         }
     }
 
-    /// Adds an address to the sharing index, or removes it.
+    /// Adds an address to `sharers`, the index of addresses that can be shared, or removes it. The index identifies an
+    /// address by its `number`, which is its position in the pool's allocation order.
     pub(super) fn index_offer(&mut self, address: IpAddr, offer: Option<&Offer>, adjustment: Adjustment) {
         if let Some(offer) = offer
             && let Some(pool) = self.layout.pool_of(address)
@@ -86,6 +88,7 @@ impl AddressTable {
                 Adjustment::Add => self.sharers.insert(pool, family, number, offer),
                 Adjustment::Remove => self.sharers.remove(pool, family, number, offer),
             }
+            // Recheck the pending Services that have this sharing key.
             self.dirty.keys.insert(offer.key.clone());
         }
     }

@@ -53,6 +53,7 @@ impl ClaimProgress {
         let after = state.claim.as_deref();
         if before.map(|claim| &claim.uid) != after.map(|claim| &claim.uid) {
             self.is_fenced = false;
+            // This is a different object, so earlier rejections should not delay the next write.
             self.backoff.on_new_content();
         }
         if after.is_none() {
@@ -60,6 +61,7 @@ impl ClaimProgress {
         }
         self.reverts.on_change(match before.zip(after) {
             Some((before, after)) => Fields::between_claims(&before.spec, &after.spec),
+            // The claim as a whole was created or deleted.
             None => Fields::CLAIM,
         });
         if !state.is_releasing() {
@@ -77,7 +79,8 @@ impl ClaimProgress {
             self.reverts.on_write(effect.overwritten, now);
         }
         // A read that finds nothing new leaves the backoff of earlier writes unchanged.
-        if effect.is_effective || !effect.is_read {
+        let is_read_without_news = effect.is_read && !effect.is_effective;
+        if !is_read_without_news {
             self.backoff.on_accepted(effect.is_effective, now);
         }
     }
@@ -111,6 +114,7 @@ impl Effect {
             _ => None,
         };
         let known = known.filter(|known| known.uid == claim.uid);
+        // The watch may already have delivered a later version than the one in this response.
         let newer = known.filter(|known| version.is_older_than(&known.resource_version));
         Self {
             is_read,

@@ -31,7 +31,8 @@ pub(super) struct ServiceProgress {
     /// The API server accepted a patch for this UID. A claim entry with the same name and another UID therefore
     /// refers to a deleted Service, not to a newer one.
     pub(super) is_uid_confirmed: bool,
-    /// The Service returned to the watch before its cleanup was confirmed.
+    /// The Service left the watch, as after a change of type, and returned before the controller had confirmed that
+    /// its own fields were removed.
     pub(super) is_cleanup_unconfirmed: bool,
     /// A patch hit a version conflict, and the watch has not delivered the newer version.
     pub(super) awaits_newer_version: bool,
@@ -54,6 +55,7 @@ impl ServiceProgress {
         // A delayed patch was based on the old version and can no longer be applied.
         self.must_write = false;
         if before.request != after.request {
+            // The next patch will differ, so earlier rejections should not delay it.
             self.backoff.on_new_content();
         }
         if before.request.eligibility != after.request.eligibility {
@@ -81,7 +83,8 @@ impl ServiceProgress {
         is_as_patched: bool,
         now: Time,
     ) {
-        // A repeated patch within the same second changes nothing.
+        // The API server stores no new version for a patch that changes nothing. That happens if a patch is repeated
+        // within one second, the resolution of the condition's timestamp.
         let is_written = response.resource_version != patch.resource_version;
         self.is_uid_confirmed = true;
         self.backoff.on_accepted(is_written && is_as_patched, now);
@@ -131,8 +134,8 @@ impl ServiceProgress {
         if needs_address && !self.is_fenced {
             return true;
         }
-        // No leader grants an address to a Service that needs none. But the entry may belong to a recreated Service
-        // of the same name, which the watch has not delivered yet.
+        // This Service is fenced already, or no leader would give it an address. One risk remains: the claim's entry
+        // may belong to a recreated Service of the same name, which the watch has not delivered yet.
         let has_other_uid = holder.is_some_and(|holder| holder.uid != service.uid);
         has_other_uid && !self.is_uid_confirmed
     }

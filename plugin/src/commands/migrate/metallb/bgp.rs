@@ -25,7 +25,7 @@ use crate::manifests::{Manifest, text};
 
 pub(super) const FRR_GROUP: &str = "frrk8s.metallb.io";
 
-/// The positions of the pools that BGP advertises, and whether a peer gets their routes.
+/// The pools that BGP advertises, by their index in `Config::pools`. The value says whether a peer gets their routes.
 pub(super) type Routed = BTreeMap<usize, bool>;
 
 /// MetalLB's BGP objects. They are parsed only if a pool is advertised, so that leftovers do not hold up a layer 2
@@ -45,6 +45,7 @@ impl<'a> Entries<'a> {
     /// Takes a BGPPeer, BFDProfile, Community or BGPAdvertisement. Resources come first, so that they keep their names.
     pub(super) fn add_resource(&mut self, object: &'a Manifest) -> Result<()> {
         let key = format!("{} {}", object.kind(), object.name());
+        // Fail on a duplicate, with the message "it is already defined in ...".
         self.definitions.add(&key, &object.describe(), "it")?;
         self.names.reserve(object.name());
         let entry = Entry::of_resource(object);
@@ -127,7 +128,7 @@ fn take_list(fields: &mut Rest, key: &str) -> Vec<(String, Value)> {
 /// FRR configuration that the user wrote. It is not quoted, because it can have passwords.
 fn raw_frr(object: &Manifest) -> Option<Finding> {
     let is_raw = if object.is(FRR_GROUP, "FRRConfiguration") {
-        // MetalLB's speakers generate one for each node.
+        // MetalLB's speakers generate one named `metallb-NODE` for each node. Any other is the user's.
         let node = text(
             &object.value,
             "/spec/nodeSelector/matchLabels/kubernetes.io~1hostname",

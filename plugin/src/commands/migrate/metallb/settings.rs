@@ -34,6 +34,8 @@ const VIRTUAL_INTERFACES: [&str; 14] = [
     "nodelocaldns",
 ];
 
+/// Reports the settings that need the user's attention, and then the unrecognized ones. Each `of_*` function below
+/// reads one kind of input, and returns `Setting`s: pairs of a message and its fix.
 pub(super) fn check(source: &Source) -> Vec<Finding> {
     let snapshot = &source.snapshot;
     let objects = source.objects.iter().map(|object| {
@@ -63,6 +65,7 @@ pub(super) fn check(source: &Source) -> Vec<Finding> {
     findings
 }
 
+/// The settings of the operator's resource, or of MetalLB's own container, that the migration does not recognize.
 fn unknown_settings(object: &Manifest) -> Vec<String> {
     let spec = settings::pod_spec(&object.value);
     match (object.group(), object.kind()) {
@@ -140,7 +143,7 @@ fn of_workload(object: &Value, snapshot: &Snapshot) -> Vec<Setting> {
                 .and_then(|class| settings::class("MetalLB", class, snapshot)),
         );
     }
-    // The migration stops the speakers with a selector that matches no node.
+    // Skip stopped speakers. The migration stops them with a node selector, which is not the user's setting.
     let is_stopped = object.get("status").is_some() && !workload.is_running();
     if workload.is_metallb("speaker") && !is_stopped {
         let pod = settings::pod_spec(object);
@@ -162,7 +165,9 @@ fn of_values(values: &Value, snapshot: &Snapshot) -> Vec<Setting> {
     let is = |field, expected| speaker.get(field).and_then(Value::as_bool) == Some(expected);
     let mut found = settings::placement(SPEAKERS, speaker);
     let mut tolerations = items(speaker, "/tolerations").to_vec();
-    if !is("tolerateMaster", false) {
+    // The chart's `tolerateMaster` is on by default.
+    let tolerates_control_plane = !is("tolerateMaster", false);
+    if tolerates_control_plane {
         tolerations.push(settings::control_plane_toleration());
     }
     found.extend(settings::tolerations(SPEAKERS, &tolerations, snapshot));
