@@ -103,6 +103,7 @@ pub async fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
     let (updates, inbox) = mpsc::channel(INBOX);
     let (state_sender, state_requests) = mpsc::channel(1);
     let classes = handled_classes(&args);
+    // Writes each Service's Datapath condition or, with the datapath disabled, removes leftover ones.
     let datapath = DatapathReporter {
         client: client.clone(),
         namespace: args.client.namespace.clone(),
@@ -130,6 +131,7 @@ pub async fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
     watches.start_monitoring(&args.client.namespace, &mut registry);
     watches.start_withdrawal(command_line.withdraw_endpoints);
 
+    // Keeps the Secret with the speakers' gossip key in existence.
     let keeper = Keeper {
         client: client.clone(),
         namespace: args.client.namespace.clone(),
@@ -153,6 +155,8 @@ pub async fn run_with(command_line: CommandLine) -> anyhow::Result<()> {
         metrics,
     };
     let announce_timeout = Duration::from_secs(args.announce_timeout);
+    // The reconciler polls these two: one reports VIPs that no node announces, and the other updates the IPv6
+    // prefixes of the pools with `followPrefix`.
     let unannounced = UnannouncedReporter::new(client.clone(), announce_timeout);
     let prefixes = PrefixFollower::new(client.clone(), watch_metrics.clone());
     let reconciler_task = spawn_stoppable(&mut supervisor, "reconciler", |stop| {

@@ -213,6 +213,7 @@ impl<I> Reconciler<I> {
                         worker.absorb(input.into());
                     }
                 }
+                // These two run their own API writes. A finished write may return a Kubernetes Event to publish.
                 event = UnannouncedReporter::finished(unannounced.as_mut()) => worker.report(event),
                 event = PrefixFollower::advance(prefixes.as_mut()) => worker.report(event),
                 Some(request) = state_requests.recv() => {
@@ -231,6 +232,7 @@ impl Worker {
     /// Starts a leadership term with a new allocator, or becomes a standby if `term` is `None`.
     fn set_term(&mut self, term: Option<Term>) {
         self.metrics.leading(term.is_some());
+        // Clear the previous term's per-Service metrics.
         self.metrics.per_service(ServiceSeries::default());
         // Dropping the previous term's state aborts its calls.
         self.leader = term.map(|term| {
@@ -238,8 +240,10 @@ impl Worker {
             for address in self.control_plane.addresses() {
                 leader.allocator.exclude_control_plane_vip(address);
             }
+            // Pass on the routers' addresses, which must not be allocated, and the BGP Service selectors.
             self.cache.bgp.configure(&mut leader.allocator);
             let now = now();
+            // Feed every cached object to the new allocator. `cache.apply` adds the details that an `Event` lacks.
             for event in self.cache.replay() {
                 self.cache.apply(&mut leader.allocator, event, now);
             }
@@ -275,6 +279,7 @@ impl Worker {
             }
         }
         if let Some(leader) = &mut self.leader {
+            // The cache has changed, so the Events and metrics about failed connection tests must be recomputed.
             leader.checks.invalidate();
             let now = now();
             for event in events {
@@ -343,11 +348,13 @@ impl Worker {
         }
     }
 
-    /// Starts the calls that are due, and returns how long the task may sleep.
+    /// Polls the components that write statuses, annotations and metrics, then starts the allocator's due calls.
+    /// Returns how long the task may sleep.
     fn start_calls(&mut self) -> Duration {
         let now = now();
         let until_refresh = self.refresh_gauges(now.time.since_origin());
         if self.cache.is_listed() {
+            // Work out which addresses belong to a Node. A standby does so too, but only the leader writes them.
             self.own_addresses.poll(&self.cache, now.time);
         }
         let Some(leader) = &mut self.leader else {

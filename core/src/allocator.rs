@@ -159,6 +159,7 @@ pub struct Allocator {
     pools: PoolReconciler,
     /// The search at startup for Services that are no longer of type LoadBalancer and need cleanup.
     sweep: Sweep,
+    /// Pauses and limits calls after the API server has answered with 429.
     throttle: Throttle,
     in_flight: BTreeMap<CallId, (Task, Call)>,
     /// The number in the latest [`CallId`].
@@ -252,6 +253,7 @@ impl Allocator {
     /// Like [`Event::PoolApplied`], with the pool's settings that [`Pool`] has no field for.
     pub fn apply_configured_pool(&mut self, pool: Pool, config: PoolConfig, now: Now) {
         self.ipam.configure_pool(&pool.name, config);
+        // If this pool is returning from a backup, give the other deleted pools more time to return too.
         self.ipam.await_other_pools(&pool.name, now.time);
         self.apply_pool(pool);
     }
@@ -301,6 +303,7 @@ impl Allocator {
         }
         let limit = self.work_limit();
         loop {
+            // Bring all allocation decisions up to date first, because the reconcilers act on them.
             self.decide_all(now);
             let task = self.queue.pop()?;
             self.reconciles += 1;
@@ -324,6 +327,7 @@ impl Allocator {
         };
         let addresses = patch.ingress.as_deref()?;
         let condition = self.ipam.renumbering(&patch.key, addresses)?;
+        // Stamp the condition with its transition time.
         Some(condition.begin(None, now.wall))
     }
 

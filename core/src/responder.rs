@@ -214,6 +214,7 @@ impl Responder {
                 let urgency = self.urgency(vip, *trigger);
                 self.schedule.start(now, vip, urgency);
             } else if previous.is_some_and(|previous| previous.defenses != trigger.defenses) {
+                // Defend the VIP with one announcement.
                 self.schedule.contradict(now, vip);
             }
         }
@@ -257,8 +258,10 @@ impl Responder {
         }
     }
 
-    /// Sets the VIPs to probe for conflicts or to check. They must not be announced.
+    /// Sets the VIPs that get three probes, either to detect a conflict before their first use or to check that the
+    /// peer that owns them answers. They must not be announced here.
     pub fn inquire(&mut self, now: Time, asked: &BTreeMap<IpAddr, ProbePurpose>) {
+        // Compare with the previous set: stop probing the VIPs that have left it, and start on the new ones.
         let (ended, new) = self.probes.replace(asked);
         for vip in ended {
             if !self.announced.contains_key(&vip) && !self.watched.contains_key(&vip) {
@@ -349,10 +352,12 @@ impl Responder {
     /// The next announcement or probe that is due.
     pub fn poll_frame(&mut self, now: Time) -> Option<Frame> {
         let (vip, kind) = self.schedule.poll(now)?;
+        // A `Probe` comes from `watch`, and an `Inquiry` from `inquire`. All other frames are announcements.
         if !matches!(kind, FrameKind::Probe | FrameKind::Inquiry) {
             self.counters.announcements += 1;
         }
-        // Each probe of a competing owner counts as unanswered, until a frame from that owner resets the count.
+        // A watched VIP is never announced, so this frame is a probe of its competing owner. The probe counts as
+        // unanswered until a frame from that owner resets the count.
         if let Some(unanswered) = self.watched.get_mut(&vip) {
             if *unanswered == PROBES {
                 self.vacant.insert(vip);
@@ -365,7 +370,7 @@ impl Responder {
 
     fn build_frame(&self, vip: IpAddr, kind: FrameKind) -> Frame {
         match (vip, kind) {
-            // Unlike a DAD probe, this gets a unicast reply.
+            // Check a peer's VIP with an ordinary solicitation. Unlike a DAD probe, that gets a unicast reply.
             (IpAddr::V6(vip), FrameKind::Inquiry)
                 if self.probes.purpose(vip.into()) == Some(ProbePurpose::Check) =>
             {

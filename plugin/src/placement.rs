@@ -72,6 +72,7 @@ impl<'a> Placement<'a> {
                 .get(&claim.pool)
                 .is_some_and(|pool| pool.node_addresses().contains_key(&address))
             {
+                // The VIP is a node's own address, so only that node is eligible.
                 claim.set_node_address();
             }
             cluster.claims.insert(address, claim.into());
@@ -183,8 +184,9 @@ impl<'a> Placement<'a> {
             .links
             .iter()
             .filter(|(peer, _)| self.snapshot.is_reachable(peer));
-        // Ask the peers first, which learn of the loss by gossip. Without the route, the node may be unable to
-        // reach the API server, so its own NodeState still shows the route, on the very link that has lost it.
+        // A node that has lost its default route may be unable to update its NodeState, but its peers learn of the
+        // loss by gossip. If a peer reports the node, return the link on which the outdated NodeState shows the
+        // route.
         let reports = live
             .clone()
             .filter_map(|(peer, _)| self.snapshot.node_states.current.get(&**peer));

@@ -274,7 +274,7 @@ impl Snapshot {
         }
     }
 
-    /// Whether a node's speaker announces addresses, but stays unready for a BGP session.
+    /// Whether a node's speaker works, and its pod is unready only because it waits for a BGP session.
     pub(crate) fn awaits_session(&self, node: &str) -> bool {
         let report = self.node_states.current.get(node);
         report.is_some_and(|report| node_states::awaits_session(self, node, report))
@@ -298,6 +298,7 @@ impl Snapshot {
 
     /// The InternalIPs that a node's speaker or proxy finds on none of its interfaces.
     pub(crate) fn lost_addresses(&self, node: &str) -> BTreeSet<IpAddr> {
+        // The speaker lists the addresses as text in a fault of its NodeState. The proxy lists them in its Lease.
         let reported = self.node_states.fault(node, FaultReason::NodeAddressMissing);
         let reported = reported.into_iter().flatten().flat_map(|text| text.parse());
         let of_proxy = self.health.lost_addresses.get(node).into_iter().flatten();

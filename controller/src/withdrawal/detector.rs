@@ -106,6 +106,7 @@ impl Detector {
     pub(super) fn update(&mut self, now: Time, members: &BTreeMap<&str, Member<'_>>) {
         let ready = || members.iter().filter(|(_, member)| member.is_ready);
         let is_majority = |voters: &Vec<&str>| voters.len() * 2 > members.len();
+        // For each node, the Ready nodes that report it silent.
         let mut votes = BTreeMap::<&str, Vec<&str>>::new();
         for (voter, member) in ready() {
             for peer in member.silent.iter().filter(|peer| peer != voter) {

@@ -37,7 +37,7 @@ const BACKUP_METRIC: u32 = 100;
 
 /// Enters each floating next hop that is not a VIP in the election, and returns these addresses.
 pub fn add_claims(config: &Config, cluster: &mut ClusterState) -> BTreeSet<IpAddr> {
-    // Routers on one segment can share their next hops.
+    // Group the routers by their list of next hops, which routers on one segment can share.
     let mut groups = BTreeMap::<_, Vec<&Peer>>::new();
     for peer in config.peers.iter().filter(|peer| !peer.next_hops.is_empty()) {
         groups.entry(&peer.next_hops).or_default().push(peer);
@@ -92,6 +92,7 @@ pub fn own_addresses(local: IpAddr, interfaces: &[Interface], node: Option<&Node
     let other = addresses_on_same_interface(local, interfaces)
         .iter()
         .filter(|net| Family::of(net.addr()) != Family::of(local) && !is_link_local(net.addr()))
+        // Take the first of the best addresses. `max_by_key` would take the last.
         .min_by_key(|net| Reverse((is_listed(net.addr()), net.prefix_len() < net.max_prefix_len())));
     std::iter::once(local).chain(other.map(IpNet::addr)).collect()
 }
@@ -219,6 +220,7 @@ fn assign(pairs: &[(u64, IpAddr, &NodeName)], homes: &mut BTreeMap<IpAddr, NodeN
 /// Selects the nodes of any of the peers.
 fn node_selectors(peers: &[&Peer]) -> Vec<Selector> {
     let of_peer = |peer: &&Peer| match peer.node_selectors.as_slice() {
+        // A peer without selectors applies to all nodes, as the empty selector does.
         [] => vec![Selector::default()],
         selectors => selectors.to_vec(),
     };

@@ -101,7 +101,7 @@ impl Heartbeats {
     /// Starts or stops sending heartbeats.
     pub(super) fn set_sending(&mut self, is_sending: bool, now: Time) {
         if self.next_heartbeat.is_some() != is_sending {
-            let now = self.clock(now);
+            let now = self.run_time(now);
             self.next_heartbeat = is_sending.then(|| now + self.interval);
             self.choose_watchers();
         }
@@ -117,7 +117,7 @@ impl Heartbeats {
     /// Handles a heartbeat. `next` is the time until the following one, or zero for the last.
     pub(super) fn receive_heartbeat(&mut self, from: &NodeName, next: Duration, now: Time) {
         if self.members.contains(from) {
-            let now = self.clock(now);
+            let now = self.run_time(now);
             let monitor = self.monitors.entry(from.clone());
             monitor
                 .or_insert_with(|| Monitor::new(now, next))
@@ -135,7 +135,7 @@ impl Heartbeats {
 
     /// Records direct or indirect evidence that a member was alive `ago` before now.
     pub(super) fn note_alive(&mut self, node: &NodeName, ago: Duration, now: Time) {
-        let now = self.clock(now);
+        let now = self.run_time(now);
         if let Some(monitor) = self.monitors.get_mut(node) {
             monitor.note_alive(before(now, ago), now);
             self.remove_idle_monitor(node);
@@ -186,7 +186,7 @@ impl Heartbeats {
 
     /// Restarts all timeouts after a local stall.
     pub(super) fn reset_timeouts(&mut self, now: Time) {
-        let now = self.clock(now);
+        let now = self.run_time(now);
         for monitor in self.monitors.values_mut() {
             monitor.note_alive(now, now);
         }
@@ -195,7 +195,7 @@ impl Heartbeats {
     /// Fires due timers. The socket must have been drained.
     pub(super) fn handle_timeout(&mut self, now: Time) {
         let driver_now = now;
-        let now = self.clock(now);
+        let now = self.run_time(now);
         if self.next_heartbeat.is_some_and(|at| at <= now) {
             self.last_heartbeat = Some(driver_now);
             self.next_heartbeat = Some(now + self.interval);
@@ -218,6 +218,7 @@ impl Heartbeats {
         } = self;
         monitors.retain(|node, monitor| {
             if monitor.has_timed_out(now) {
+                // In a large group, only the few watchers of a heartbeat sender notice its failure this early.
                 let notify_peers = is_large && monitor.is_sending();
                 let node = node.clone();
                 actions.push_back(Action::MarkDown { node, notify_peers });
@@ -267,7 +268,7 @@ impl Heartbeats {
 
     /// Returns a member's monitor, creating it if necessary.
     fn monitor(&mut self, node: &NodeName, heard_ago: Duration, now: Time) -> &mut Monitor {
-        let now = self.clock(now);
+        let now = self.run_time(now);
         let monitor = self.monitors.entry(node.clone());
         monitor.or_insert_with(|| Monitor::since(before(now, heard_ago), now, self.interval))
     }
@@ -305,7 +306,8 @@ impl Heartbeats {
     }
 
     /// Converts the driver's time to the run clock, which leaves out stalls of this process.
-    fn clock(&mut self, now: Time) -> Time {
+    fn run_time(&mut self, now: Time) -> Time {
+        // The clock detects a stall by how far `now` is past the earliest timer.
         let deadline = self.deadline();
         self.clock.read(now, deadline)
     }

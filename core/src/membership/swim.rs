@@ -183,7 +183,7 @@ impl Swim {
         self.runtime.to_notify()
     }
 
-    /// The time on foca's clock.
+    /// Converts the caller's time to foca's clock, which leaves out stalls of this process.
     fn clock(&mut self, now: Time) -> Time {
         let deadline = self.deadline();
         self.clock.read(now, deadline)

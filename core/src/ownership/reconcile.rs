@@ -49,10 +49,12 @@ const BATCH: usize = 1_000;
 impl Ownership {
     /// Reconciles dirty VIPs and publishes the result. After a full batch, the rest waits for the next timeout.
     pub(super) fn reconcile(&mut self, now: Time) {
-        // A long gap since the last call means that pod changes arriving now may be old.
+        // Let the pod view detect a stall of this process, after which it treats arriving pod changes as old.
         self.cluster.pods.advance(now);
+        // After startup, a stall or an isolation, stop waiting for the peers if all have reported their records.
         self.finish_syncing(now);
         let mut budget = BATCH;
+        // `is_interrupted` means that the batch is used up. It stays set until the next timeout.
         while !self.is_interrupted {
             if let Some(vip) = self.vips.pop_dirty() {
                 self.reconcile_vip(now, vip);
@@ -72,6 +74,7 @@ impl Ownership {
         if self.lifecycle.is_draining() && self.vips.all_owned().is_empty() {
             self.leave(now);
         }
+        // Gossip the changed records to the peers.
         self.replicator.flush(now, &mut self.outbox);
     }
 
@@ -85,11 +88,14 @@ impl Ownership {
     fn reconcile_vip(&mut self, now: Time, vip: IpAddr) {
         self.expire_tombstone(now, vip);
         if self.vips.is_owned(vip) {
+            // Drop the delay of a pending move. `reconcile_owned` sets it again if it still applies.
             self.waits.remove(vip);
+            // Give the VIP up if a peer's record beats this node's.
             self.transitions().yield_to_winner(vip);
             self.reconcile_owned(now, vip);
         }
 
+        // The winner is the best record among all live speakers, and names the current owner.
         let winner = self.winner(vip);
         if let Some(winner) = &winner
             && winner.epoch < self.vips.highest_epoch(vip)
@@ -109,6 +115,7 @@ impl Ownership {
                 self.waits.remove(vip);
             }
         }
+        // Update the plan, which tells the ARP and NDP responder what to announce and probe.
         self.transitions().update_plan(vip);
     }
 
@@ -118,6 +125,7 @@ impl Ownership {
         let previous = self.waits.remove(vip);
         let history = self.vips.history(vip);
         let timing = self.timers.timing();
+        // There is a wait if the former owner is expected back, as after a pause or a restart.
         if let Some(wait) = self
             .waits
             .for_unowned(now, vip, history, previous.as_ref(), candidates, timing)
@@ -143,8 +151,8 @@ impl Ownership {
         self.takeovers.enqueue(now, vip, turn_at, &mut self.timers);
     }
 
-    /// Drops a *tombstone*, an owner's report that the claim was deleted, if this node's working watches have kept
-    /// showing the claim for minutes.
+    /// Drops a *tombstone*, an owner's gossiped report that the claim was deleted, once it has proved wrong: this
+    /// node's watches work, and have kept showing the claim for minutes.
     fn expire_tombstone(&mut self, now: Time, vip: IpAddr) {
         let claim = self.cluster.state().claims.get(&vip).map(Arc::as_ref);
         let watched = if self.follows_api() { claim } else { None };
@@ -164,18 +172,21 @@ impl Ownership {
             self.transitions().release(vip, MoveReason::Gone);
             return;
         };
-        // If the claim is deleted, this version is gossiped as its last. It must come from this node's own watch.
+        // Remember the claim's version for its tombstone, in case the claim is deleted. Only this node's own watch
+        // counts, and not a copy of the cluster state from a peer.
         if !self.transfer.uses_snapshot() {
             owned.claim_version = claim.version;
         }
         let has_offer_failed = owned
             .offer()
             .is_some_and(|offer| handover::has_failed(offer, &self.peers));
+        // Another host also answers for the VIP. Decide again how to react.
         if owned.conflicts.is_contested() {
             self.update_conflicts(now, vip, Conflicts::review);
         }
+        // Send this node's record to any peer that wrongly considers itself the owner, and announce again.
         self.transitions().refute_losing_records(vip);
-        // After a stall, the target's acceptance may be among the messages that have not been read yet.
+        // A resuming speaker keeps the offer, because the target's acceptance may be among its unread messages.
         if has_offer_failed && !self.lifecycle.is_resuming() {
             self.fail_offer(now, vip);
         }
@@ -210,12 +221,14 @@ impl Ownership {
 
     /// Updates an owned VIP's interfaces, queues a handover if it should move, and ends a successful probe.
     fn review_candidacy(&mut self, now: Time, vip: IpAddr) {
+        // `for_owner` avoids needless moves: for example, it ignores recent changes of Node readiness.
         let candidates = Candidates::new(&self.cluster, &self.peers, &self.lifecycle).for_owner();
         let cluster = candidates.cluster_state();
         let Some((owned, history)) = self.vips.owned_with_history(vip) else {
             return;
         };
         if let Handover::Offered(offer) = &mut owned.handover {
+            // Adjust the offer's deadline, which depends on whether its target is still the preferred node.
             handover::review_offer(now, vip, offer, candidates, &mut self.timers);
         }
         let interfaces = match candidates.local_interfaces(vip) {
@@ -227,6 +240,7 @@ impl Ownership {
             }
         };
         owned.interfaces = one_per_lan(vip, interfaces, &owned.interfaces, cluster.links());
+        // This node is a candidate, so forget which targets have refused the VIP.
         owned.declined_by.update(BTreeSet::clear);
         let Some(claim) = cluster.claims.get(&vip) else {
             return;
@@ -235,6 +249,7 @@ impl Ownership {
         // This node may keep the VIP. If a peer ranks higher, the VIP moves once its wait, such as flap damping, is
         // over.
         let wanted = OptionalMove::find(now, vip, owned, candidates);
+        // The hold-down is a timer that runs for as long as the move stays possible.
         update_hold_down(now, owned, claim, wanted.as_ref());
         let mut due = None;
         if let Some(wanted) = wanted {
@@ -246,6 +261,7 @@ impl Ownership {
         }
         self.handovers.set_wanted(vip, owned, due);
 
+        // A new VIP is first probed for other hosts that use it. Once that allows it, start announcing.
         if owned.conflicts.try_finish_probe(claim, &owned.interfaces) {
             self.planner.request_burst(vip, owned);
             self.transitions().publish_owned(vip);
@@ -254,6 +270,7 @@ impl Ownership {
 
     /// Ranks the orphans (unowned VIPs that do not wait), and takes those for which this node's turn has come.
     fn take_orphans(&mut self, now: Time) {
+        // `is_current` means that this speaker knows the current owners: it is neither starting nor resuming.
         let may_take = self.lifecycle.is_current() && !self.lifecycle.is_exiting();
         if !may_take || self.vips.all_orphans().is_empty() {
             self.timers.set(Timer::MissingRecords, None);
@@ -288,6 +305,7 @@ impl Ownership {
             self.vips.requeue([vip]);
             return;
         }
+        // This node has just been cut off from its peers, so the former owner may be alive and not heard again yet.
         if takeover::awaits_former_owner(vip, &self.vips, &self.peers, &self.isolation) {
             return;
         }

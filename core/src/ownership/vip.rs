@@ -162,12 +162,14 @@ impl Vips {
     pub(crate) fn note_membership_change(&mut self) {
         self.update_owned(|owned| {
             let was_reset = owned.raise_backoff.update(RaiseBackoff::reset);
+            // Returning `Some` marks the VIP dirty.
             was_reset.then_some(())
         });
         self.revision += 1;
     }
 
-    /// Records the end of startup, from which on this speaker takes VIPs and clears dead owners.
+    /// Records the end of startup. This speaker may now take VIPs and remove dead owners from the claims' status, so
+    /// every claim needs another look.
     pub(crate) fn note_synced(&mut self, cluster: &ClusterState) {
         self.dirty.extend(cluster.claims.keys());
         self.revision += 1;
@@ -198,6 +200,7 @@ impl Vips {
             None => entry.history.set_unowned(now, vip, claim, timers),
         };
         if let Role::Owned(owned) = &mut entry.role {
+            // The claim's status also shows the owner's epoch and conflicts. Check whether those have changed.
             has_changed |= owned.update_status();
         }
         if has_changed {

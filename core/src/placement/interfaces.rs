@@ -83,6 +83,7 @@ pub fn allowed_on_node(
         return indexes(&admitted, |_| true);
     }
     let on_link = indexes(&admitted, |interface| contains(interface, vip));
+    // `away` has the subnets of the links that are down. If the VIP is in one, return even an empty result.
     if !on_link.is_empty() || links.away.iter().any(|subnet| subnet.contains(&vip)) {
         return on_link;
     }
@@ -119,6 +120,7 @@ pub fn one_per_lan(
         .collect();
     allowed.sort_by_key(|interface| {
         let is_default = interface.default_routes.contains(&family);
+        // `default_routes` lists families, so its length breaks ties by the other family's route.
         let routes = Reverse((is_default, interface.default_routes.len()));
         (routes, !answering.contains(&interface.index), interface.index)
     });

@@ -78,6 +78,7 @@ impl Advisories {
             report,
         };
         self.version += 1;
+        // A speaker with the default content sends no advisories.
         if self.content != Content::default() {
             for peer in self.peers.values_mut().filter(|peer| peer.is_up) {
                 peer.notify(now, self.version);

@@ -51,11 +51,13 @@ pub(super) async fn drain(client: &Client, node: &str, wait: Wait) -> Result<Mov
     let before = read(client, node).await?;
     let mut after = before.clone();
     after.add_node(annotate(client, node, DRAIN, Some("true")).await?);
+    // The addresses and BGP routes that no other node could serve stay here, so do not wait for them.
     let still_owned = last_resort(&after, node);
     let still_advertised = routes::last_resort(&after, node);
     let pending = |now: &Snapshot| -> Vec<IpAddr> {
         let is_pending = |address: &IpAddr| match now.owner(*address) {
             Some(owner) => owner == node,
+            // The node has released the address, and no successor has taken it yet.
             None => before.owner(*address) == Some(node),
         };
         allocated(now)
@@ -92,6 +94,7 @@ pub(super) async fn undrain(client: &Client, node: &str, wait: Wait) -> Result<M
     let mut after = before.clone();
     after.add_node(annotate(client, node, DRAIN, None).await?);
     let placement = Placement::of(&after);
+    // The annotation is gone, so a node that still counts as drained must be cordoned.
     let is_cordoned = placement
         .cluster_state()
         .nodes
@@ -147,7 +150,8 @@ pub(super) async fn move_to(
     .await;
     let pending = elsewhere(&after, &addresses, node);
     for address in &addresses {
-        // A failed move must not take effect later, nor lose an earlier pin.
+        // After a failure, restore the previous annotation, so that the move cannot happen later. After a success,
+        // keep the new one only with `pin`.
         let value = if moved.is_err() || pending.contains(address) {
             pinned_to(&before, *address)
         } else {

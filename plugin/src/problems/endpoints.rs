@@ -34,6 +34,7 @@ pub(super) fn check(
         .iter()
         .any(|label| service.labels().contains_key(*label))
     {
+        // Such a Service needs no endpoints, except that BGP under policy Local advertises no route without one.
         let is_withheld =
             !has_any && is_local(service) && addresses.iter().any(|address| snapshot.uses_bgp(*address));
         let message = "Cilium gave it no placeholder endpoint, so under policy Local it has no BGP route.";
@@ -116,6 +117,7 @@ fn on_unreachable_nodes(
     let message = if others.is_empty() {
         format!("All its {family} endpoints are on unreachable nodes ({lost}), so connections time out.")
     } else if is_steered(service) || is_local(service) {
+        // The datapath avoids the lost nodes, and under policy Local no other node forwards to them.
         return None;
     } else {
         format!(
@@ -129,7 +131,8 @@ fn on_unreachable_nodes(
     ))
 }
 
-/// Whether the slice has an IP endpoint on a node, or a ready one outside the cluster.
+/// Whether the slice has an IP endpoint on a node, or a ready one outside the cluster. A slice of host names has no
+/// family.
 fn has_endpoint(slice: &Slice) -> bool {
     slice.endpoints.iter().any(|endpoint| match endpoint.node {
         Some(_) => slice.family.is_some(),

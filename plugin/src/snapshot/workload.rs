@@ -45,6 +45,7 @@ impl Workload {
     /// Lists the pods in `kube-system` that belong to no workload.
     pub(crate) async fn static_pods(client: &Client) -> Result<Vec<Self>> {
         let pods = client.readable::<Pod>(Selector::within("kube-system")).await?;
+        // A static pod's only owner is its Node. A pod without any owner passes too.
         let is_static = |pod: &Pod| pod.owner_references().iter().all(|owner| owner.kind == "Node");
         Ok(pods.into_iter().filter(is_static).map(Self::of_pod).collect())
     }
@@ -147,7 +148,9 @@ impl Workload {
         let mut values = Vec::new();
         while let Some(word) = words.next() {
             match word.strip_prefix("--").and_then(|word| word.strip_prefix(name)) {
+                // `--name value`, or a bare `--name`.
                 Some("") => values.push(words.next_if(|next| !next.starts_with('-')).unwrap_or("true")),
+                // `--name=value`. Without the `=`, this is another flag with a longer name.
                 Some(rest) => values.extend(rest.strip_prefix('=')),
                 None => {}
             }

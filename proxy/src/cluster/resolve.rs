@@ -176,7 +176,7 @@ impl<'a> Resolver<'a> {
             return (Vec::new(), Some(Fallback::Disabled));
         }
         let mut fallback = service.sources.clone().err().map(Fallback::InvalidSourceRange);
-        // A port that may need a conntrack helper is steered only if the user has pinned a step.
+        // Leave the Service to kube-proxy if a port may need a conntrack helper, as FTP does. A pin overrides that.
         if fallback.is_none()
             && service.pin.is_none()
             && let Some(helper) = service.ports.iter().find_map(view::Port::helper)
@@ -213,6 +213,7 @@ impl<'a> Resolver<'a> {
                 owner: owner.copied(),
                 is_dns: port.is_dns(),
                 affinity: service.affinity,
+                // Under policy Local, a BGP router sends flows only to the nodes that have endpoints.
                 arrives_at_endpoints: is_multipath && service.is_local,
                 sources: sources.copied().collect(),
                 endpoints,
@@ -255,6 +256,7 @@ impl<'a> Resolver<'a> {
                         is_failing: false,
                         is_new: false,
                     }),
+                    // The endpoint cannot be steered to. Only the first ready one of those sets the fallback.
                     _ if !is_ready || fallback.is_some() => {}
                     Some(Err(reason)) => *fallback = Some(reason.clone()),
                     None => *fallback = Some(Fallback::ExternalEndpoint(address.ip().to_string())),

@@ -89,9 +89,12 @@ impl Knowledge<'_> {
         } else {
             None
         };
-        // The offer is a client that this node serves, with whose address the peers can test their obstacles.
-        let clients = findings::describe(service.uid, finding, self.clients.offer(service.uid));
+        // Publish one client that this node serves. A peer with an obstacle imitates that client, to learn whether
+        // the obstacle blocks all clients.
+        let served_client = self.clients.offer(service.uid);
+        let clients = findings::describe(service.uid, finding, served_client);
         let is_general = finding.is_some_and(|finding| {
+            // Policy Local forbids masquerading, so `allowed_step` replaces that step with kube-proxy.
             let needs_kube_proxy = service.allowed_step(finding.fault.step) == Step::KubeProxy;
             // Only the node where a packet enters can leave it to kube-proxy, and an older proxy cannot do that for
             // a single client.
@@ -125,14 +128,14 @@ impl Knowledge<'_> {
         for port in ports.iter_mut() {
             port.step = handling.step();
         }
-        let for_known_clients = self.lower_clients(service, ports, &node_findings);
+        let all_clients_lowered = self.lower_clients(service, ports, &node_findings);
         self.bypass_failed_pods(service, &handling, ports, &node_findings);
         for port in ports.iter_mut() {
             port.searches_blocked = self.searches_blocked(service, port);
         }
         Decision {
             service: name,
-            handling: self.reported_handling(handling, for_known_clients, &endpoint_nodes),
+            handling: self.reported_handling(handling, all_clients_lowered, &endpoint_nodes),
             other_protocol: service.other_protocol.map(str::to_owned),
             obstacle: own.general,
             clients,
@@ -140,11 +143,11 @@ impl Knowledge<'_> {
     }
 
     /// Adjusts a Service's handling for the Lease, so that it describes what clients get. The rules are not affected.
-    /// `for_known_clients` is the result of [`Self::lower_clients`].
+    /// `all_clients_lowered` is set if some node has lowered each of its known clients individually.
     fn reported_handling(
         &self,
         handling: Handling,
-        for_known_clients: Option<Lowered>,
+        all_clients_lowered: Option<Lowered>,
         endpoint_nodes: &[&Member<'_>],
     ) -> Handling {
         if handling.step() != Step::KubeProxy
@@ -155,9 +158,9 @@ impl Knowledge<'_> {
             return Handling::Unsteerable(gone);
         }
         match handling {
-            Handling::Direct => for_known_clients.map_or(Handling::Direct, Handling::Lowered),
+            Handling::Direct => all_clients_lowered.map_or(Handling::Direct, Handling::Lowered),
             // Give the precise cause if the node is unreachable because it has no address of this IP family.
-            Handling::Unsteerable(Fallback::ProxyUnreachable(node)) if !self.is_member(&node) => {
+            Handling::Unsteerable(Fallback::ProxyUnreachable(node)) if !self.has_node_address(&node) => {
                 Handling::Lowered(Lowered::new(Step::KubeProxy, Cause::NoNodeAddress, Some(&node)))
             }
             handling => handling,
@@ -202,7 +205,8 @@ impl Knowledge<'_> {
             return Handling::Unsteerable(fallback);
         }
         let lowered = match service.pin {
-            // An isolated node must report even a pin to direct, as an exception to the fallback of all its Services.
+            // A pin to direct normally needs no report. An isolated node does report it, in the next arm, because its
+            // Lease otherwise says that all its Services have fallen back.
             Some(Step::Direct) if isolated.is_none() => None,
             Some(step) => Some(Lowered::new(step, Cause::Pinned, None)),
             None if isolated.is_some() => isolated.cloned(),
@@ -230,8 +234,8 @@ impl Knowledge<'_> {
         Some(lowered_by(obstacle, service, findings.member))
     }
 
-    /// Sets the steps of the individual clients that meet an obstacle. If a node serves none of its known clients
-    /// directly, returns their step, which is then reported for the whole Service.
+    /// Sets the steps of the individual clients that meet an obstacle. If an obstacle blocks all the clients that its
+    /// node has tested, returns their step, which is then reported for the whole Service.
     fn lower_clients(
         &self,
         service: &Service<'_>,
@@ -269,13 +273,15 @@ impl Knowledge<'_> {
         reported
     }
 
-    /// Whether to keep looking for the port's established flows on nodes behind a blocked path.
+    /// Whether nodes behind a blocked path stay among those that are searched. A node that receives a packet of an
+    /// unknown flow searches its peers for the one that serves the flow.
     fn searches_blocked(&self, service: &Service<'_>, port: &ServicePort) -> bool {
         let mut blocked = port
             .endpoints
             .iter()
             .filter_map(|pod| self.partition.blocked.get(&pod.node));
         blocked.any(|blocked| {
+            // A pin turns the automatic fallbacks off, so the blocked node stays in use.
             if service.pin.is_some() {
                 return true;
             }
@@ -285,7 +291,8 @@ impl Knowledge<'_> {
         })
     }
 
-    /// For a VIP in the subnet of a secondary interface: why a peer cannot serve it there, if so.
+    /// For a VIP in the subnet of a secondary interface (one without the node's main address): falls back to
+    /// kube-proxy if the peer has no address in that subnet, or the path to that address is blocked.
     fn secondary_subnet_obstacle(&self, vip: IpAddr, member: &Member<'_>) -> Option<Lowered> {
         if self.host.secondary_subnet(vip).is_none() || member.address == self.host.address {
             return None;
@@ -326,6 +333,7 @@ impl Knowledge<'_> {
             // This node itself has no peer state.
             None => Some(Priority::Up),
         };
+        // New flows go to the nodes with the highest priority. Check whether even the best one is `Expired`.
         let best = endpoint_nodes.iter().max_by_key(|member| priority(member))?;
         if priority(best) != Some(Priority::Expired) {
             return None;
@@ -362,12 +370,12 @@ impl Knowledge<'_> {
         let is_isolated = self.partition.isolated.is_some();
         let may_take_back = match handling {
             Handling::Direct => false,
-            // These reasons come from the Service's own settings, which rule out masquerading too.
+            // Taking back is allowed, except if the Service's own settings rule out steering, and thus masquerading.
             Handling::Unsteerable(reason) => !matches!(
                 reason,
                 Fallback::Disabled | Fallback::InvalidSourceRange(_) | Fallback::UnsupportedProtocol(_)
             ),
-            // A cause on this node, such as an output filter, also hides whether the peers are alive.
+            // The cause must be outside this node. A local one, such as an output filter, makes live peers look dead.
             Handling::Lowered(Lowered { step, cause, .. }) => {
                 *step == Step::KubeProxy && !paths::is_on_this_node(*cause)
             }
@@ -419,7 +427,7 @@ impl Knowledge<'_> {
     }
 
     /// Whether a Node has an address of this family.
-    fn is_member(&self, node: &str) -> bool {
+    fn has_node_address(&self, node: &str) -> bool {
         self.members.iter().any(|member| member.name == node)
     }
 

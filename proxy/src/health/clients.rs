@@ -54,7 +54,7 @@ const MAX_LOOKUPS: usize = 256;
 
 /// The delay before a blocked client's flows are deleted a second time. Until the VIP's owner learns of the fallback,
 /// it keeps sending the client's packets here, which creates further flows.
-const FORGET_AGAIN_AFTER: Duration = Duration::from_secs(3);
+const DELETE_AGAIN_AFTER: Duration = Duration::from_secs(3);
 
 /// The interval between warnings about connections that fail for no reason that a probe can show.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -104,8 +104,8 @@ impl ClientMonitor {
         self.obstacles.is_full()
     }
 
-    /// A client that has fallen back to kube-proxy for this cause. An idle client must not be imitated any more, so an
-    /// arbitrary address takes its place.
+    /// A client that has fallen back to kube-proxy for this cause, for the caller to imitate in probes. Probes use a
+    /// real address only while its client is active, so an idle client is replaced by a dummy address.
     pub(crate) fn blocked_by(&self, cause: Cause) -> Option<Subject> {
         let finding = self
             .findings
@@ -124,6 +124,7 @@ impl ClientMonitor {
     /// clients have fallen back to kube-proxy, perhaps before a restart, so the samples no longer show their stalls.
     pub(crate) fn handshakes(&self) -> Handshakes {
         match self.blocked_by(Cause::NodeRoute) {
+            // The order is `Unseen < Stalled < Finished`, so one finished handshake outweighs any stall.
             Some(_) => self.handshakes.max(Handshakes::Stalled),
             None => self.handshakes,
         }
@@ -181,8 +182,8 @@ impl ClientMonitor {
         for flow in flows_to_look_up(&traffic.unanswered, self.sample_number) {
             let state = flow_state(flow);
             self.examine_unanswered(now, flow, state);
-            // Trials normally come back from a peer. Without one they arrive by loopback, and miss the filters that
-            // depend on the interface. No trial may then explain this failure, so it deserves a warning.
+            // A trial normally travels to `route.peer` and back, so that it enters this node as a client would.
+            // Without a peer it uses loopback, and misses filters on the real interface. Warn instead.
             if route.peer.is_none()
                 && flow.frontend.protocol == Protocol::Tcp
                 && state == FlowState::Unanswered
@@ -233,7 +234,7 @@ impl ClientMonitor {
         let active = unanswered.chain(traffic.served.iter().copied());
         self.obstacles.note_active(now, active, &self.endpoints);
 
-        // The sample lists a client on kube-proxy whenever it sends, whether or not it gets replies.
+        // `traffic.served` also lists clients on kube-proxy that merely send. Keep only those known to get replies.
         let mut served = traffic.served.clone();
         served.retain(|subject| !self.endpoints.is_fallback_client(*subject));
         self.served.record(&served, self.sample_number, &self.endpoints);
@@ -250,6 +251,7 @@ impl ClientMonitor {
         if state == FlowState::HalfOpen {
             self.handshakes = self.handshakes.max(Handshakes::Stalled);
         }
+        // Schedule a trial that imitates this client.
         self.obstacles.suspect(now, flow.into(), &self.endpoints);
         if let Some(stuck) = self.stuck_flows(flow, state) {
             self.stale.insert((now, stuck));
@@ -270,7 +272,7 @@ impl ClientMonitor {
         if finding.fault.cause == Cause::ForwardFilter && state != FlowState::Unanswered {
             return None;
         }
-        // The flows of a Service that is pinned to the direct path would only take that path again.
+        // The rules still send this client on the direct path, as for a pinned Service. Deleting would not help.
         if self.endpoints.is_direct(flow.into()) {
             return None;
         }
@@ -279,6 +281,7 @@ impl ClientMonitor {
             // Delete all the client's UDP flows and unfinished handshakes.
             return Some(Stale::Client(flow.frontend, flow.client.ip()));
         }
+        // Delete only this flow.
         Some(Stale::Direct(flow))
     }
 
@@ -346,7 +349,7 @@ impl ClientMonitor {
         }
         for flows in self.newly_blocked.drain(..) {
             self.stale.insert((now, flows.clone()));
-            self.stale.insert((now + FORGET_AGAIN_AFTER, flows));
+            self.stale.insert((now + DELETE_AGAIN_AFTER, flows));
         }
         let has_changed = self.findings != findings;
         self.findings = findings;

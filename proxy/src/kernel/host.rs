@@ -23,6 +23,7 @@ const IPVS: &str = "/proc/net/ip_vs";
 /// The list of IPv6 addresses with their flags, which `getifaddrs` omits.
 const IPV6_ADDRESSES: &str = "/proc/net/if_inet6";
 
+/// The sysctl that lets conntrack pick up a TCP connection without having seen its handshake.
 const TCP_LOOSE: &str = "/proc/sys/net/netfilter/nf_conntrack_tcp_loose";
 
 pub(super) fn discover(family: Family) -> io::Result<Network> {
@@ -80,6 +81,7 @@ pub(super) fn discover(family: Family) -> io::Result<Network> {
 /// Rereads what can change without a netlink notification. That includes the default route, which can expire in IPv6.
 pub(super) fn refresh(family: Family, known: Network) -> Network {
     Network {
+        // The dummy address stands for an arbitrary remote host, so its route is the default route.
         default_source: source_for(dummy_address(family)).ok(),
         is_tracking_loose: !fs::read_to_string(TCP_LOOSE).is_ok_and(|value| value.trim() == "0"),
         has_ipvs: fs::exists(IPVS).unwrap_or(true),

@@ -67,6 +67,7 @@ pub(super) fn compile(family: Family, forwarding: Forwarding, rule: &Rule) -> Ru
 fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Program {
     let discard = || set::action(Action::Drop);
     match *statement {
+        // `lookup(set, None)` matches a key that is in the set, and `is_in(set, false)` one that is absent.
         Statement::In(set) => rule.load_operands(&set::key(set)).lookup(set, None),
         Statement::NotIn(set) => rule.load_operands(&set::key(set)).is_in(set, false),
         Statement::Ttl(ref range) => rule.within(Field::Ttl, &[*range.start()], &[*range.end()]),
@@ -96,12 +97,15 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
         Statement::MidStream => rule.tcp_flags(SYN | ACK).compare(NotEqual, &[SYN]),
         Statement::OutOfWindow => out_of_window(rule),
         Statement::IcmpError => icmp_error(rule),
+        // The payload byte names the permit that a liveness probe tests, or the kind of a heartbeat.
         Statement::Probe(address, permit) => probe(rule, address, permit as u8, permit as u8),
         Statement::HeartbeatTo(address, least) => probe(rule, address, least as u8, Heartbeat::Current as u8),
+        // A node counts as heard until its element in `Heartbeats` expires. `Hear` renews that element.
         Statement::Heard(node) => heartbeat_key(rule, node).is_in(Set::Heartbeats, true),
         Statement::NotHeard(node) => heartbeat_key(rule, node).is_in(Set::Heartbeats, false),
         Statement::Hear(node, time) => heartbeat_key(rule, node).change(Set::Heartbeats, UPDATE, Some(time)),
         Statement::RepliesToFlowIn(set) => rule.load(&set::REPLY_FIELDS).lookup(set, None),
+        // `Pass` records in `Results` that a probe has reached the checkpoint `at`, and this looks that up.
         Statement::HasPassed(at) => rule.load(&set::result_fields(at)).lookup(Set::Results, None),
         Statement::FromLoopback => rule.equals(Field::Interface, &LOOPBACK_INDEX.to_ne_bytes()),
         Statement::AddRefusal => rule.load(&set::REPLY_FIELDS).change(Set::Refusals, ADD, None),
@@ -117,15 +121,18 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
         Statement::Select(map) => select(require_key(rule, map).load_operands(&set::key(map)).map(map)),
         Statement::SelectNode(node) => select(rule.constant(0, &node_id(node).to_ne_bytes())),
         Statement::Deselect => select(rule.constant(0, &[0; 4])),
+        // This writes a real priority, which replaces the selected node.
         Statement::Prioritize => select(rule.constant(0, &CONTROL_PRIORITY.to_ne_bytes())),
         Statement::SelectClient(id) => select(rule.load_operands(&set::client_key(id)).map(Set::Clients)),
-        Statement::RefreshClient(id, time) => client(rule, id, UPDATE, Some(time)),
-        Statement::RemoveClient(id) => client(rule, id, DELETE, None),
+        Statement::RefreshClient(id, time) => change_client_node(rule, id, UPDATE, Some(time)),
+        Statement::RemoveClient(id) => change_client_node(rule, id, DELETE, None),
         Statement::Sample => sample(rule),
+        // Session affinity: the client is bound to the endpoint with this ID.
         Statement::Bound(id) => rule.load(&set::binding_fields(id)).lookup(Set::Bindings, None),
         Statement::NotBound(id) => rule.load(&set::binding_fields(id)).is_in(Set::Bindings, false),
-        Statement::Share(hash, ref range, parts) => share(rule, hash, range, parts),
+        Statement::Share(hash, ref range, parts) => hash_in_range(rule, hash, range, parts),
         Statement::Unreplied => rule.has_bit(Field::ConntrackState, STATE_NEW),
+        // A locally generated packet has the input interface 0.
         Statement::FromOutside => rule.load(&[Field::Interface]).compare(NotEqual, &[0; 4]),
         Statement::ProbeTo(number) => rule.equals(PROBE_TARGET, &number.to_be_bytes()),
         Statement::AddServed => rule.load(&set::SERVED_FIELDS).change(Set::Served, ADD, None),
@@ -133,17 +140,17 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
             rule.load(&set::overflow_fields(full))
                 .change(Set::Overflows, UPDATE, None)
         }
-        // Forwarding decrements the TTL.
+        // The TTL is set one too high, because forwarding decrements it.
         Statement::Enter(phase) => rule.constant(0, &[phase as u8 + 1]).store(Field::Ttl, Vec::new()),
-        Statement::Bind(id, timeout) => binding(rule, id, timeout),
+        Statement::Bind(id, timeout) => bind_client(rule, id, timeout),
         Statement::Unbind(id) => rule
             .load(&set::binding_fields(id))
             .change(Set::Bindings, DELETE, None),
         Statement::TogglePort => toggle_port(rule),
-        Statement::Add(set) => keyed(rule, set, ADD, None),
-        Statement::RefreshFor(set, time) => keyed(rule, set, UPDATE, Some(time)),
-        Statement::Refresh(set) => keyed(rule, set, UPDATE, None),
-        Statement::Remove(set) => keyed(rule, set, DELETE, None),
+        Statement::Add(set) => change_set(rule, set, ADD, None),
+        Statement::RefreshFor(set, time) => change_set(rule, set, UPDATE, Some(time)),
+        Statement::Refresh(set) => change_set(rule, set, UPDATE, None),
+        Statement::Remove(set) => change_set(rule, set, DELETE, None),
         Statement::RemoveAttempt => rule.load(&set::REPLY_FIELDS).change(Set::Attempts, DELETE, None),
         Statement::Pass(at) => rule.load(&set::result_fields(at)).change(Set::Results, ADD, None),
         Statement::SetMark(mark) => set_mark(rule, mark, mark),
@@ -153,9 +160,11 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
         Statement::Reflect(address) => reflect(rule, address),
         Statement::AllowFragments => allow_fragments(rule),
         Statement::Copy(node) => rule.copy_to(node, forwarding),
+        // nftables sends a copy with unchanged addresses to the node, and drops the original.
         Statement::Forward(node) => rule.copy_to(node, forwarding).verdict(discard()),
         Statement::ForwardToDestination => rule.load(&[Field::Destination]).copy().verdict(discard()),
         Statement::Dnat(protocol, endpoint) => rule.protocol(protocol as u8).endpoint(endpoint).dnat(true),
+        // Picks one of the Service port's `slots` entries in `Endpoints` at random.
         Statement::DnatToSlot(slots) => rule.load(&set::slot_fields(slots)).map(Set::Endpoints).dnat(true),
         Statement::Masquerade => rule.then(expression("masq", Vec::new())),
         Statement::Reset => rule.reset(),
@@ -175,7 +184,8 @@ fn tcp(rule: Program, flags: TcpFlags) -> Program {
     }
 }
 
-/// Matches a speaker's address check. The speaker's segments have the window 1, and its kernel's resets have 0.
+/// Matches a speaker's test connection to a VIP by its source port and its TCP window. The speaker's segments have
+/// the window 1, and its kernel's resets have 0.
 fn address_check(rule: Program) -> Program {
     tcp(rule, TcpFlags::SynOrReset)
         .load(&[TCP_WINDOW])
@@ -239,6 +249,7 @@ fn originally_to_udp_port(rule: Program, port: u16) -> Program {
         .compare(Equal, &port.to_be_bytes())
 }
 
+/// Replaces FerroLB's bits of the connection mark. `bitwise(mask, xor)` computes `(value & mask) ^ xor`.
 fn set_connection_mark(rule: Program, mark: u32) -> Program {
     // NFTA_CT_KEY, _SREG
     let store = numbers(&[(2, libc::NFT_CT_MARK as u32), (4, register(0).into())]);
@@ -309,7 +320,7 @@ fn ttl_outside(rule: Program, range: &RangeInclusive<u8>) -> Program {
     if range.start() == range.end() {
         return rule.compare(NotEqual, &[*range.start()]);
     }
-    // A nested NFTA_DATA_VALUE of one byte.
+    // A nested netlink attribute: the length 5, the type NFTA_DATA_VALUE (1), one byte of data, and padding.
     let value = |kind, ttl| {
         DefaultNla::new(
             kind,
@@ -323,7 +334,7 @@ fn ttl_outside(rule: Program, range: &RangeInclusive<u8>) -> Program {
 }
 
 /// Matches if the flow's hash, modulo `parts`, is in `range`.
-fn share(rule: Program, hash: FlowHash, range: &Range<u32>, parts: u32) -> Program {
+fn hash_in_range(rule: Program, hash: FlowHash, range: &Range<u32>, parts: u32) -> Program {
     if *range == (0..parts) {
         return rule;
     }
@@ -377,19 +388,19 @@ fn require_key(rule: Program, set: Set) -> Program {
 }
 
 /// Updates or deletes the entry that maps the packet's client to the selected node, for the Service with this `id`.
-fn client(rule: Program, id: u32, operation: u32, timeout: Option<Duration>) -> Program {
+fn change_client_node(rule: Program, id: u32, operation: u32, timeout: Option<Duration>) -> Program {
     let key = set::client_key(id);
     rule.change_map(Set::Clients, (&key, Operand::Priority), operation, timeout)
 }
 
 /// Binds the packet's client to the pod with this `id`, for session affinity.
-fn binding(rule: Program, id: u32, timeout: Duration) -> Program {
+fn bind_client(rule: Program, id: u32, timeout: Duration) -> Program {
     rule.load(&set::binding_fields(id))
         .change(Set::Bindings, UPDATE, Some(timeout))
 }
 
 /// Adds, updates or deletes the packet's key in a set. In a map of nodes, the value is the selected node.
-fn keyed(rule: Program, set: Set, operation: u32, timeout: Option<Duration>) -> Program {
+fn change_set(rule: Program, set: Set, operation: u32, timeout: Option<Duration>) -> Program {
     let rule = require_key(rule, set);
     let key = set::key(set);
     if set.has_nodes() {

@@ -45,6 +45,7 @@ const RATE_WINDOW: Duration = Duration::from_secs(1);
 pub(super) struct InterfaceTask {
     index: IfIndex,
     shared: Shared,
+    /// The DHCP broadcasts of all interfaces, which reveal leases of pool addresses.
     dhcp: Option<broadcast::Receiver<(IfIndex, Arc<[u8]>)>>,
     /// The origin of the responder's clock.
     origin: Instant,
@@ -99,6 +100,7 @@ impl InterfaceTask {
             };
             let name = interface.name;
             self.shared.metrics.count(&name, failure);
+            // The sockets worked for a while, so treat this as a new failure.
             if started.elapsed() > MAX_BACKOFF {
                 backoff = MIN_BACKOFF;
                 logged_failure = None;
@@ -121,7 +123,7 @@ impl InterfaceTask {
             tokio::time::sleep(backoff).await;
             backoff = MAX_BACKOFF.min(backoff * 2);
         }
-        // The interface is gone, so it must not stay in the list of those that lack sockets.
+        // The interface is gone. Marking it as served removes it from the set of interfaces that lack sockets.
         self.shared.set_served(self.index, true);
         self.index
     }
@@ -135,8 +137,8 @@ impl InterfaceTask {
     /// Returns whether serving started, and why it stopped.
     async fn serve(&mut self, responder: &mut Responder) -> (bool, Stop) {
         let installed = self.install(responder);
-        // Only a failure to acquire sockets counts. A socket that fails later is replaced before clients notice,
-        // and must not move VIPs.
+        // Tell the election whether the interface has sockets, because VIPs move away from one that has none. A
+        // socket that fails later is not reported, since it is replaced before clients notice.
         self.shared.set_served(self.index, installed.is_ok());
         let mut installed = match installed {
             Ok(installed) => installed,

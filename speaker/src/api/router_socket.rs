@@ -22,6 +22,7 @@ const MAX_FRAMES: usize = 64;
 const BUFFER: usize = 9216;
 
 pub(super) struct RouterSocket {
+    /// The packet sockets that were opened before the speaker dropped its privileges.
     pool: SocketPool,
     socket: Option<PacketSocket>,
     discovery: RouterDiscovery,

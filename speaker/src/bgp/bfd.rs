@@ -57,14 +57,14 @@ pub(crate) struct BfdHandle {
 struct Listener {
     socket: Receiver,
     /// The sessions by remote address.
-    links: Mutex<BTreeMap<IpAddr, Link>>,
+    sessions: Mutex<BTreeMap<IpAddr, SharedSession>>,
     /// Wakes the listener's task after a session was added, changed or removed.
     changed: Notify,
 }
 
-/// A session with its socket and subscribers.
+/// One BFD session with its sending socket. All handles for the same pair of addresses share it.
 #[derive(Debug)]
-struct Link {
+struct SharedSession {
     session: Session,
     socket: Sender,
     /// The settings that each handle asks for, by its ID. The strictest apply.
@@ -111,10 +111,10 @@ impl Bfd {
         settings: config::Bfd,
     ) -> io::Result<BfdHandle> {
         let listener = self.listener(local)?;
-        let mut links = listener.links.lock();
-        let link = match links.entry(remote.ip()) {
+        let mut sessions = listener.sessions.lock();
+        let shared = match sessions.entry(remote.ip()) {
             Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(Link::new(
+            Entry::Vacant(entry) => entry.insert(SharedSession::new(
                 Session::new(settings, is_multihop, entropy::random(), now()),
                 Sender::open(local.ip(), remote)?,
             )),
@@ -123,10 +123,10 @@ impl Bfd {
             listener: Arc::clone(&listener),
             remote: remote.ip(),
             id: entropy::random(),
-            state: link.state.subscribe(),
-            failures: link.failures.subscribe(),
+            state: shared.state.subscribe(),
+            failures: shared.failures.subscribe(),
         };
-        drop(links);
+        drop(sessions);
         handle.set(settings);
         Ok(handle)
     }
@@ -138,7 +138,7 @@ impl Bfd {
         }
         let listener = Arc::new(Listener {
             socket: Receiver::bind(local)?,
-            links: Mutex::default(),
+            sessions: Mutex::default(),
             changed: Notify::new(),
         });
         listeners.retain(|_, listener| listener.strong_count() > 0);
@@ -160,9 +160,9 @@ impl BfdHandle {
 
     /// Changes the settings without interrupting the session.
     pub(crate) fn set(&self, settings: config::Bfd) {
-        if let Some(link) = self.listener.links.lock().get_mut(&self.remote) {
-            link.wanted.insert(self.id, settings);
-            link.apply_settings();
+        if let Some(shared) = self.listener.sessions.lock().get_mut(&self.remote) {
+            shared.wanted.insert(self.id, settings);
+            shared.apply_settings();
         }
         self.listener.changed.notify_one();
     }
@@ -172,34 +172,35 @@ impl BfdHandle {
     /// FRR and BIRD then drop the BGP session and its routes, so send any Cease first. On shutdown, use
     /// [`Self::suspend`] instead.
     pub(crate) async fn stop(self) {
-        if let Some(link) = self.into_link() {
-            link.state.send_replace(State::AdminDown);
-            send_last(&link.socket, link.session.disable()).await;
+        if let Some(shared) = self.leave_and_drop() {
+            shared.state.send_replace(State::AdminDown);
+            send_last(&shared.socket, shared.session.disable()).await;
         }
     }
 
     /// Makes the router keep the session up for 30 s, so that a restarted speaker can resume it. Takes 20 ms.
     pub(crate) async fn suspend(self) {
-        if let Some(link) = self.into_link() {
-            send_last(&link.socket, link.session.suspend()).await;
+        if let Some(shared) = self.leave_and_drop() {
+            send_last(&shared.socket, shared.session.suspend()).await;
         }
     }
 
-    /// Like [`Self::leave`], but also drops the reference to the listener. The listener's task ends with its last
-    /// session, and a new session must not find a listener without a task.
-    fn into_link(self) -> Option<Link> {
+    /// Calls `leave` and consumes the handle, which releases the listener before the caller spends 20 ms on the last
+    /// packets. The listener's task ends with its last session. If the handle kept the listener alive, a session that
+    /// starts in those 20 ms would reuse it, and no task would serve that session.
+    fn leave_and_drop(self) -> Option<SharedSession> {
         self.leave()
     }
 
-    /// Gives up this handle's share. Returns the link if that was the last one.
-    fn leave(&self) -> Option<Link> {
+    /// Gives up this handle's share. Returns the session if that was the last one.
+    fn leave(&self) -> Option<SharedSession> {
         self.listener.changed.notify_one();
-        let mut links = self.listener.links.lock();
-        let link = links.get_mut(&self.remote)?;
-        link.wanted.remove(&self.id);
-        link.apply_settings();
-        if link.wanted.is_empty() {
-            links.remove(&self.remote)
+        let mut sessions = self.listener.sessions.lock();
+        let shared = sessions.get_mut(&self.remote)?;
+        shared.wanted.remove(&self.id);
+        shared.apply_settings();
+        if shared.wanted.is_empty() {
+            sessions.remove(&self.remote)
         } else {
             None
         }
@@ -214,10 +215,15 @@ impl Drop for BfdHandle {
 
 impl Listener {
     async fn run(self: Arc<Self>) {
-        while !self.links.lock().is_empty() {
+        while !self.sessions.lock().is_empty() {
             // Reads first, so that a stall of this thread is not taken for the router's silence.
             let is_drained = self.receive();
-            let deadline = self.links.lock().values_mut().filter_map(Link::advance).min();
+            let deadline = self
+                .sessions
+                .lock()
+                .values_mut()
+                .filter_map(SharedSession::advance)
+                .min();
             if !is_drained {
                 yield_now().await;
                 continue;
@@ -234,13 +240,13 @@ impl Listener {
     fn receive(&self) -> bool {
         // A packet's Length field has eight bits.
         let mut buffer = [0; 256];
-        let mut links = self.links.lock();
+        let mut sessions = self.sessions.lock();
         for _ in 0..READ_BUDGET {
             let Some((from, ttl, datagram)) = self.socket.receive(&mut buffer) else {
                 return true;
             };
-            if let Some(link) = links.get_mut(&from.ip())
-                && let Err(error) = link.session.receive(datagram, ttl, now())
+            if let Some(shared) = sessions.get_mut(&from.ip())
+                && let Err(error) = shared.session.receive(datagram, ttl, now())
             {
                 tracing::debug!(%from, %error, "Ignored a BFD packet");
             }
@@ -249,7 +255,7 @@ impl Listener {
     }
 }
 
-impl Link {
+impl SharedSession {
     fn new(session: Session, socket: Sender) -> Self {
         Self {
             state: watch::Sender::new(session.state()),

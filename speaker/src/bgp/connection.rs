@@ -87,6 +87,7 @@ impl<'a> Connection<'a> {
         let Connected { stream, local } = connected;
         let router_id = next_hops::router_id(&inputs.own_addresses(local), &inputs.node);
         let mut offered = BTreeSet::from_iter(inputs.next_hops(&target.peer, local).into_keys());
+        // Also count the floating next hops: spare addresses that this node may come to own later.
         offered.extend(target.peer.next_hops.iter().copied().map(Family::of));
         let mut peer = target.peer.clone();
         // Offer only the families that have a next hop, unless that leaves none.
@@ -136,6 +137,7 @@ impl<'a> Connection<'a> {
     /// Exchanges messages until this speaker closes the session (`Ok`) or it fails (`Err`).
     async fn exchange(&mut self) -> Result<Close, Failure> {
         let mut buffer = vec![0; READ_BYTES];
+        // Start as if everything had changed, which computes the first plan.
         let mut wake = Wake::Input(Change::Anything);
         loop {
             match wake {
@@ -212,6 +214,7 @@ impl<'a> Connection<'a> {
 
     /// Updates the routes, or returns why the session must end.
     fn apply_change(&mut self, change: Change) -> Option<Close> {
+        // The target is gone if the BGPPeer no longer applies to this node, or if the speaker is stopping.
         let Some(Target { peer, credentials }) = self.inputs.target(&self.target.peer.name) else {
             if !self.inputs.stopping.is_requested() {
                 return Some(Close::Deconfigured);
@@ -240,7 +243,8 @@ impl<'a> Connection<'a> {
                 .keys()
                 .any(|prefix| !self.offered.contains(&Family::of(prefix.addr())))
             {
-                // The router keeps the routes until the next session, which offers the new family.
+                // A route has a family that the OPEN did not offer, which needs a new session. With a graceful
+                // restart, the router keeps the other routes meanwhile.
                 return Some(Close::Restart);
             }
             self.session.set_routes(plan.routes.into());
@@ -265,11 +269,9 @@ impl<'a> Connection<'a> {
             bfd: self.target.peer.bfd.map(|_| self.detector.state()),
             failure: None,
         });
-        // A missing next hop is no fault if the router has declined the family anyway.
-        let unreachable = self
-            .without_next_hop
-            .iter()
-            .find(|family| negotiated.contains(*family) || !self.offered.contains(*family));
+        // Report the first family that lacks a next hop, unless the router has declined that family anyway.
+        let is_declined = |family: &Family| self.offered.contains(family) && !negotiated.contains(family);
+        let unreachable = self.without_next_hop.iter().find(|family| !is_declined(family));
         let missing = self.missing_key.clone().map(Failure::PasswordMissing);
         let fault = self.oversized.clone().or(missing);
         self.reporter

@@ -81,7 +81,8 @@ impl Inputs {
         }
     }
 
-    /// The merged state without restored data, from which claim status must never be derived.
+    /// The merged state, without the data from the state file. Use this for writing claim status, which must never
+    /// rest on restored data.
     pub(super) fn cluster_state(&self) -> Arc<ClusterState> {
         Arc::clone(&self.cluster)
     }

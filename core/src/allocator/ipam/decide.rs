@@ -177,6 +177,7 @@ pub(crate) fn decide(
         awaits_pool_until: None,
         record_needs: Vec::new(),
     };
+    // Rule 1. This applies the reservations to the requirements, and calls `grant` for the other rules.
     let result =
         requirements.and_then(|requirements| decider.grant_with_reservations(requirements, &service.key));
     let Verdict {
@@ -263,9 +264,11 @@ impl<'a> Decider<'a> {
     fn grant(&mut self, requirements: &Requirements) -> Result<(Granted, Vec<Need>), Denied> {
         self.min_addresses = requirements.min_addresses();
         let held = self.best_held(|entitlement| requirements.allows(entitlement.address, &entitlement.pool));
+        // Rules 2 and 3, for a Service that requests specific addresses.
         if let Some(requested) = &requirements.requested {
             return self.grant_requested(requested, &held, requirements);
         }
+        // Rule 2: the current addresses stay if they cover the required families.
         let families: BTreeSet<Family> = held.keys().copied().map(Family::of).collect();
         if requirements.need.is_met_by(&families) {
             return Ok(match self.leave_shrunk_pool(&held, requirements) {
@@ -304,7 +307,8 @@ impl<'a> Decider<'a> {
             let granted = self.grant_exactly(requested, requirements)?;
             return Ok(self.add_missing_family(granted, requirements));
         };
-        // A pair that is already in the status stays, even if its pool was split since.
+        // `held` may also have an unrequested address of the other family. If both are in the status, both stay, even
+        // if they are now in different pools. Otherwise the other family is allocated afresh.
         let ingress = &self.service.status.ingress;
         let is_in_status = |address: &IpAddr| ingress.iter().any(|entry| entry.address == Some(*address));
         let kept = if held.keys().all(is_in_status) {
@@ -318,11 +322,12 @@ impl<'a> Decider<'a> {
     /// What to wait for when no pool can serve the Service.
     fn needs(&self, order: &PoolOrder, requirements: &Requirements) -> Vec<Need> {
         let of_pool = |pool: &PoolName| Need::Pool(pool.clone(), self.awaited_families(pool, requirements));
+        // `order.first` has the requested or restricted pools. `then_open` says that the open pools come next.
         let mut needs: Vec<Need> = order.first.iter().map(of_pool).collect();
         if order.then_open {
             needs.push(Need::Open(requirements.need));
-            // `Need::Open` does not cover pools in which the Service has an address, or pools with a
-            // quota.
+            // `Need::Open` waits for a free address in any open pool. A pool gets a need of its own if it has a
+            // quota, an entitlement of the Service, or an address with its sharing key.
             let related = self.related_open_pools(order).into_iter().map(|rank| &rank.pool);
             needs.extend(related.chain(self.pools.open_with_quota()).map(of_pool));
         }
@@ -426,6 +431,7 @@ impl<'a> Decider<'a> {
                         && Family::of(entitlement.address) == family
                         && pool.is_none_or(|pool| entitlement.pool == *pool)
                 });
+                // Entitlements sort from the strongest to the weakest.
                 entitlements.filter(|entitlement| test(entitlement)).min()
             };
             let found = Family::ALL.into_iter().filter_map(of_family);
@@ -516,6 +522,7 @@ impl<'a> Decider<'a> {
             Some(state) => self.check_shareable(address, pool, state)?,
             None => self.check_unused(address)?,
         }
+        // A pool is frozen while it is malformed or has an invalid `exclude` entry. It then allocates nothing new.
         if let Some(pool_addresses) = self.table.layout().pool_addresses(pool)
             && pool_addresses.is_frozen()
         {
@@ -526,6 +533,7 @@ impl<'a> Decider<'a> {
 
     /// Checks that the Service can join the holders of a requested address that is not free.
     fn check_shareable(&self, address: IpAddr, pool: &PoolName, state: &AddressState) -> Result<(), Refusal> {
+        // The address is reserved, and no Service holds it yet.
         if let Some(reservation) = state.reservation()
             && state.bucket() != Bucket::Assigned
         {
@@ -544,9 +552,11 @@ impl<'a> Decider<'a> {
             let usage = messages::usage(state, objection.as_ref(), pool, self.pools);
             return Err(usage.of_requested(address));
         }
+        // The claim still lists a former holder, and may be unable to list this Service until that one has left.
         if state.is_blocked_by_release(&self.service.key, &self.terms) {
             return Err(messages::unavailable().of_requested(address));
         }
+        // A foreign Service is one of another load balancer class.
         if let Some(other) = self.table.in_status().foreign_service_with(address) {
             return Err(messages::in_status_of(other).of_requested(address));
         }
@@ -579,6 +589,7 @@ impl<'a> Decider<'a> {
         if self.table.covers_any(pool, other) {
             return None;
         }
+        // A claim of the other family that still lists the Service shows that it had both families.
         let is_claimed_in_other_family = |address| {
             let state = self.table.get(address);
             Family::of(address) == other && state.is_some_and(|state| state.claim_lists(&self.service.key))

@@ -87,18 +87,21 @@ impl Ipam {
             }
             let previous = match state.holders.get(key) {
                 Some(terms) => Arc::clone(terms),
+                // An earlier decision has already taken the address from the Service.
                 None if entry.is_decided => return None,
                 // Before the first decision after a restart, only the claim has the previous terms.
                 None => Arc::new(SharingSpec::of_holder(state.claim_entry_of(key)?)),
             };
             let fits = |terms: &SharingSpec| {
+                // The Service already uses the address, so a pool's rule against sharing across namespaces is waived.
                 let sharing = Sharing::CrossNamespace;
                 state
                     .admits(Joiner { key, terms, sharing }, Neighbors(&self.services))
                     .is_ok()
             };
             let current = SharingSpec::of_request(&entry.service.request);
-            (current != *previous && !fits(&current) && fits(&previous)).then_some((address, previous))
+            let edit_conflicts = current != *previous && !fits(&current);
+            (edit_conflicts && fits(&previous)).then_some((address, previous))
         };
         let ingress = entry.service.status.ingress.iter();
         ingress

@@ -98,6 +98,7 @@ impl Handovers {
             return Answer::Ignore;
         }
         let is_superseded = offer.epoch <= vips.highest_epoch(offer.vip);
+        // A speaker does not know the current owners while it starts or recovers from a stall.
         if is_superseded || !candidates.knows_owners() {
             return Answer::Refuse;
         }
@@ -108,13 +109,15 @@ impl Handovers {
     fn is_justified(&self, offer: &Offer, from: &NodeName, vips: &Vips, candidates: Candidates<'_>) -> bool {
         let vip = offer.vip;
         let local = candidates.local();
+        // `preference` ranks nodes by the user's wishes alone. `priority` also breaks ties by their pods.
         match offer.reason {
             MoveReason::Requested if self.trusts_requests => true,
             MoveReason::Requested => candidates.preference(vip, local) > candidates.preference(vip, from),
             MoveReason::Preferred => candidates.priority(vip, local) > candidates.priority(vip, from),
             MoveReason::Rebalanced => {
                 let own_load = vips.all_owned().len();
-                own_load < candidates.peers().load(own_load).of(from)
+                let owner_load = candidates.peers().load(own_load).of(from);
+                own_load < owner_load
             }
             _ => true,
         }
@@ -313,8 +316,8 @@ pub(crate) fn review_offer(
         // is in flight, without holding up the next move.
         None => offer.deadline.min(now + timers.timing().offer),
     };
-    // While this node recovers from a stall, it keeps expired offers. Requeuing the VIP for such a past deadline would
-    // call this function again at once, in an endless loop.
+    // Wake up at the deadline. An expired offer, which is kept while this node recovers from a stall, is skipped: its
+    // past deadline would fire at once, in an endless loop.
     if !offer.is_expired {
         timers.requeue_at(offer.deadline, vip);
     }
@@ -329,6 +332,7 @@ fn extended_timeout(vip: IpAddr, offer: &PendingOffer, candidates: Candidates<'_
         MoveReason::Preferred if pod_on(&offer.target) > pod_on(candidates.local()) => POD_CHANGE,
         _ => return None,
     };
+    // The target is no longer a candidate.
     if !candidates.others(vip).contains(&&offer.target) {
         return None;
     }
@@ -360,6 +364,7 @@ pub(crate) fn note_failure(
 ) -> Option<Recovery> {
     let offer = owned.offer()?.clone();
     if owned.interfaces.is_empty() {
+        // This node has lost its interfaces, so even a move that began as optional is now necessary.
         let reason = if is_optional(offer.reason) {
             MoveReason::Ineligible
         } else {
@@ -371,6 +376,7 @@ pub(crate) fn note_failure(
     if offer.reason == MoveReason::Rebalanced
         && let Some(peer) = peers.get_mut(&offer.target)
     {
+        // Offer this peer no more VIPs for rebalancing for a while.
         peer.suspend_rebalancing(now + timing.move_memory());
     }
     owned.declined_by.update(|nodes| nodes.insert(offer.target));

@@ -59,13 +59,16 @@ impl Ownership {
         let outbox = &mut self.outbox;
         match message {
             Message::Digest(digest) => {
+                // Send this node's digests now if they are due soon, so that the speakers wake up together.
                 Replicator::align_digests(now, &mut self.timers);
                 self.on_digest(now, from, digest);
             }
+            // A digest that asks for one in return.
             Message::Ask(digest) => {
                 self.on_digest(now, from, digest);
                 self.replicator.queue_digest(from);
             }
+            // The peer requests everything after the versions that it has.
             Message::Have(have) => self.replicator.receive_request(now, from, have, outbox),
             Message::Profile(profile) => self.on_profile(now, from, profile),
             Message::Changes(changes) => self.on_changes(now, from, &changes),
@@ -81,10 +84,13 @@ impl Ownership {
             Message::Offers(offers) => self.on_offers(now, from, &offers),
             Message::Refusals(refusals) => self.on_refusals(now, from, &refusals),
             Message::Leave { table } => {
+                // The peer exits on purpose, so its silence will be no sign that this node is cut off.
                 self.isolation.note_leave();
                 let change = self.peers.mark_left(now, from, table);
                 self.on_liveness(now, from, change);
             }
+            // A speaker that cannot reach the API server downloads the cluster state in parts from one peer, its
+            // server.
             Message::FactsWanted(wanted) => self.transfer.serve(from, wanted, &self.cluster, outbox),
             Message::Facts(part) if self.transfer.is_server(from) => {
                 let number = part.part;
@@ -94,7 +100,9 @@ impl Ownership {
                 }
             }
             Message::Facts(_) => {}
+            // The peer has probed one of this node's VIPs, and got no reply or one from another host.
             Message::Checked(checked) => self.on_failed_check(now, from, checked),
+            // Clients have recently resolved these VIPs, so they are announced first after a takeover.
             Message::InDemand(vips) => {
                 let known = vips.into_iter().filter(|vip| self.vips.contains(*vip));
                 self.planner.note_demand(now, known);
@@ -108,7 +116,7 @@ impl Ownership {
         if !self.peers.accepts(node, boot) {
             return false;
         }
-        // The only Node of a cluster had no peer to be isolated from.
+        // The contact may end an isolation, except in a one-node cluster, where having no peer is normal.
         if self.cluster_state().nodes.len() != 1 {
             self.end_isolation(now, node, boot);
         }
@@ -124,11 +132,14 @@ impl Ownership {
         let contact = Contact::new(node, boot, &self.peers);
         let owned = self.vips.all_owned().iter().copied();
         match self.isolation.note_contact(now, &mut self.timers, contact, owned) {
+            // A node that was cut off publishes weaker records for the VIPs that it took meanwhile, so that their
+            // real owners win. That demotion starts or ends for these VIPs.
             Verdict::Republish(vips) => {
                 for vip in vips {
                     self.transitions().publish_owned(vip);
                 }
             }
+            // Two nodes had lost each other. Each raises its epochs, and the higher epoch keeps the VIP.
             Verdict::Outbid(bids) => {
                 for (vip, increase) in bids {
                     self.transitions().outbid(vip, increase);
@@ -142,12 +153,14 @@ impl Ownership {
     pub(super) fn on_liveness(&mut self, now: Time, node: &NodeName, change: Option<Liveness>) {
         match change {
             None => return,
+            // The peer was already live, but earlier messages to it may have had no route. Send them again.
             Some(Liveness::Routable) => {
                 self.connect(now, node);
                 return;
             }
             Some(Liveness::Joined) => {
                 self.connect(now, node);
+                // A rebooted switch may be opening its ports one by one, so wait a little longer for the other peers.
                 self.waits.note_peer_joined(now, self.timers.timing());
                 // An owner whose endpoint is terminating stops being a candidate once a live peer has a ready one.
                 self.vips.requeue(self.cluster.vips_with_endpoint_on(node));
@@ -182,6 +195,7 @@ impl Ownership {
             let history = self.vips.edit_history(entry.vip);
             history.note_loss(node, entry.epoch, reason);
             if is_incomplete {
+                // The missing changes may include a handover, so a successor's record may be on its way.
                 history.suspect_handover(node);
             }
             self.evict_if_full(entry.vip);
@@ -218,6 +232,7 @@ impl Ownership {
         if is_ready {
             rebalance::schedule(now, self.cluster.state(), &self.peers, &mut self.timers);
             let candidates = Candidates::new(&self.cluster, &self.peers, &self.lifecycle);
+            // This node may own some VIPs only for lack of a healthier candidate. The peer may be one.
             self.vips.requeue_owned_if(|vip| candidates.can_be_displaced(vip));
         }
     }

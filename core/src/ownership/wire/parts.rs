@@ -66,7 +66,7 @@ impl Snapshot {
         wanted.part > 0 && wanted.revision == Some(self.revision)
     }
 
-    /// The reply to a request; never empty.
+    /// The reply to a request: a window of parts, or one message without data if there is nothing to send.
     pub(crate) fn answer(&self, wanted: StateRequest) -> Vec<StatePart> {
         // A download of an older revision starts over.
         let first = if self.is_continued_by(wanted) {
@@ -78,6 +78,7 @@ impl Snapshot {
         let parts = u32::try_from(chunks.len()).unwrap_or(u32::MAX);
         let is_up_to_date = first == 0 && wanted.revision == Some(self.revision);
         if is_up_to_date || first >= parts {
+            // The empty reply: `parts: 0` says that there is nothing to download.
             return vec![StatePart {
                 revision: self.revision,
                 part: first,
@@ -137,7 +138,7 @@ impl Download {
     fn request_from(&mut self, part: u32) -> StateRequest {
         self.next = part + WINDOW;
         self.is_answered = false;
-        // A request for part 0 that names a revision is a poll, and would get an empty reply.
+        // If part 0 was lost, request it without a revision. With one, the request would be taken for a poll.
         let lacks_first_part = part == 0 && !self.parts.is_empty();
         StateRequest {
             revision: if lacks_first_part { None } else { self.revision },

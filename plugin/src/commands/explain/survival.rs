@@ -41,6 +41,7 @@ impl Survival {
                 .flat_map(|slice| &slice.endpoints);
             let endpoint_nodes =
                 BTreeSet::from_iter(endpoints.clone().filter_map(|endpoint| endpoint.node.as_deref()));
+            // A node with a pod has failed if it is unreachable or has IP forwarding turned off.
             let failed_node = endpoint_nodes.into_iter().find(|node| {
                 snapshot.is_unreachable(node, family) || !snapshot.node_states.forwards(node, family)
             });
@@ -56,7 +57,9 @@ impl Survival {
             let entry = entry_node(&without_entry_node, address)?;
             without_entry_node.nodes.remove(&entry);
             without_entry_node.node_states.current.remove(&entry);
+            // Without any host, the Service does not work now, and there is no verdict.
             let first_host = *hosts.first()?;
+            // The one node that has all ready pods, if there is such a node.
             let only_host = if hosts.len() == 1 { first_host } else { None };
             let weakness = match (only_host, failed_node) {
                 (Some(node), Some(failed_node)) => Some(format!("All its ready pods are on {node} until {failed_node} recovers")),

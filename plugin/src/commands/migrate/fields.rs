@@ -49,6 +49,7 @@ pub(super) fn resource<T: DeserializeOwned + Default>(
     Ok((metadata, spec.unwrap_or_default()))
 }
 
+/// Reports each non-empty one of `fields` as unknown. `prefix` is their path, such as `spec.`.
 pub(super) fn unknown<'a>(
     object: &Manifest,
     prefix: &str,
@@ -73,8 +74,9 @@ pub(super) fn is_empty(value: &Value) -> bool {
     value.is_null() || value.as_array().is_some_and(Vec::is_empty)
 }
 
-/// A warning if a part of a file has a placeholder. The fix is added to all such messages later.
+/// A warning if `part` has a placeholder, which is an unexpanded template variable. The fix is added later.
 pub(super) fn placeholder(object: &Manifest, part: &Value) -> Option<Finding> {
+    // Only objects from files are checked, and not those from the cluster.
     object.file()?;
     let message = format!("It has {}, which is used literally.", Placeholder::within(part)?);
     Some(Finding::new(Reason::Placeholder, object.describe(), message))

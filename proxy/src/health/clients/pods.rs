@@ -94,8 +94,8 @@ impl Check {
         matches!(self.state, State::Closed) && now >= self.due
     }
 
-    /// Whether a silent pod should get connections again. If its Service has served no client here yet, a firewall in
-    /// the pod may just drop all the addresses that the trials use.
+    /// Whether a silent pod should get connections again, 30 s after its check began. That applies if its Service has
+    /// served no client here yet: the pod may be alive, with a firewall that drops the trials' addresses.
     fn deserves_retry(&self, now: Duration, served: &ServedClients) -> bool {
         self.evidence.verdict() == Some(Fault::Vanished)
             && served.of(&self.service).next().is_none()
@@ -231,13 +231,14 @@ fn attempts(
     let (mut tcp_ports, udp_ports): (Vec<_>, Vec<_>) = endpoints
         .of_pod(pod.vip, pod.address)
         .partition(|(frontend, _)| frontend.protocol == Protocol::Tcp);
-    // A healthy pod may listen only on its UDP ports.
+    // Skip a pod with UDP ports that has never served TCP. It may be healthy and listen only on UDP.
     let has_served_tcp = tcp_ports
         .iter()
         .any(|(frontend, _)| served_client(*frontend).is_some());
     if !udp_ports.is_empty() && !has_served_tcp {
         return Vec::new();
     }
+    // Move the ports that have served a client to the front.
     tcp_ports.sort_by_key(|(frontend, _)| served_client(*frontend).is_none());
 
     // The control goes to FerroLB's probe port, on which no application listens.
@@ -268,7 +269,8 @@ fn attempts(
 
 /// What a complete trial says about the pod.
 fn judge(trial: &Trial<Purpose>, results: &Results) -> Outcome<Fault> {
-    // A probe that a filter on the node has dropped or rejected says nothing about the pod.
+    // The rules record each checkpoint that a probe passes. Count only the probes that were delivered to the pod,
+    // because one that a filter on the node has stopped says nothing about the pod.
     let attempts_at = |checkpoint| -> Vec<Purpose> {
         trial
             .attempts()
@@ -285,7 +287,7 @@ fn judge(trial: &Trial<Purpose>, results: &Results) -> Outcome<Fault> {
             .filter(|purpose| **purpose != Purpose::ClosedPort)
     };
 
-    // A reply that is not a reset is a SYN-ACK.
+    // `replied` includes the resets in `refused`. Any further reply is a SYN-ACK.
     if replied.len() > refused.len() {
         return Outcome::Passed;
     }

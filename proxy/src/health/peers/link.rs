@@ -79,6 +79,7 @@ impl Link {
         if peers.values().filter(|state| **state == PeerState::Down).count() > 1 {
             return true;
         }
+        // At most one peer is down. The doubt lasts until the strays are conclusive.
         matches!(self.strays, Strays::Awaited | Strays::FirstSeen(_))
     }
 

@@ -49,7 +49,7 @@ fn watch_fallback_clients(ruleset: &mut Ruleset) {
     ruleset.chains.insert(Chain::FallbackClient, report_activity());
     let for_fallback_client =
         |action: &[_]| [&[In(Set::FallbackClients), In(ESTABLISHED_PERMIT)], action].concat();
-    // The entry node sees the client's tracked flows in the first chain, and its new ones in the second.
+    // On the entry node, the client's tracked flows pass the chain `Known`, and its new ones pass `Translate`.
     for chain in [Chain::Known, Chain::Translate] {
         ruleset
             .rules_mut(chain)
@@ -72,13 +72,16 @@ fn report_activity() -> Vec<Rule> {
         // flows may arrive through a tunnel, and would look missing.
         vec![
             UDP,
+            // The TTL shows that a peer has steered the packet here.
             phase(Phase::Direct),
+            // Two rate limits: `THROTTLE` puts this flow into `Throttled` for a while, and `Sample` limits all flows.
             NotIn(Set::Throttled),
             Sample,
             Add(Set::Attempts),
             THROTTLE,
         ],
-        // Send the peers a copy of the packet as a notice, whenever the client's element in `Served` has expired.
+        // Whenever the client's element in `Served` has expired, renew it and send a notice. The map `Audiences`
+        // leads to the chain that copies the packet to the peers.
         vec![NotIn(Set::Served), Add(Set::Served), Dispatch(Set::Audiences)],
     ]
 }

@@ -8,8 +8,8 @@
 //! 3. A routing rule looks that mark up in table `0xfe05`, whose default route is the gateway.
 //!
 //! A request that arrives on the gateway's link gets the packet mark too, so that the reverse path check finds that
-//! link. [`Entry::Skip`] keeps the request itself out of the gateway's table, and also the reverse path check of a
-//! reply.
+//! link. The request itself must still go to its pod, so [`Entry::Skip`] bypasses the gateway's table for marked
+//! packets that arrive on that link. The reverse path check of a reply looks like such a packet, and bypasses it too.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -53,6 +53,7 @@ pub(crate) enum Entry {
 /// The nftables table that sets the marks.
 pub(crate) fn ruleset(host: &Host, exits: &Exits<'_>) -> Ruleset {
     let mut ruleset = Ruleset::EMPTY;
+    // `Dispatch` looks the VIP up in the map `Gateways`, and goes to the chain of its exit.
     let requests: Vec<_> = host
         .interfaces()
         .map(|link| vec![ArrivesBy(link.index), Dispatch(Set::Gateways)])
@@ -83,8 +84,8 @@ fn add_exit(ruleset: &mut Ruleset, number: u8, exit: &Exit<'_>) {
         vec![ReplaceConnectionMark(connection_mark)],
         vec![ArrivesBy(link), ReplaceMark(packet_mark)],
     ]);
-    // The first half of this rule applies to every forwarded reply, and the second only to those from the gateway's
-    // link.
+    // A rule runs until a statement does not match. So every forwarded reply gets the packet mark, and one that
+    // arrives on the gateway's link then gets the hairpin bit too.
     ruleset.rules_mut(Chain::MarkReplies).push(vec![
         RepliesTo(connection_mark),
         ReplaceMark(packet_mark),

@@ -35,8 +35,8 @@ pub(super) struct PoolEdits {
 struct Match {
     claim: Arc<ClaimInfo>,
     entries: Arc<Entries>,
-    /// The first version of the pool that matched the claim's list. The controller may not have seen the later
-    /// ones, so any selector that was added since this version can still change the list.
+    /// The pool's entries when the claim's current list first matched them. This is the newest version that the
+    /// controller is assumed to have evaluated. A selector that was added later can still change the list.
     evaluated: Arc<Entries>,
 }
 
@@ -96,7 +96,8 @@ impl PoolEdits {
                 }
                 // The pool was edited or deleted, and the controller has not caught up.
                 (_, Some(last)) => last.restore(claim, &mut state.pools),
-                // The speaker started after the edit, so it knows only the entries that select every Service.
+                // The speaker started after the edit, and remembers no match. If the claim lists an entry that is
+                // gone, add the entries without Service selectors, which the controller is certain to list.
                 (Some(entries), None) => {
                     if !listed_entries(claim).all(|name| entries.contains(name)) {
                         let names =
@@ -128,6 +129,7 @@ impl Match {
 
     /// Points the claim at the entries of this match, and adds them to the snapshot's pool if it lacks them.
     fn restore(&self, claim: &mut Arc<ClaimInfo>, pools: &mut BTreeMap<String, Vec<Advertisement>>) {
+        // The claim's pool is deleted or has not arrived yet, so use the pool of the last match.
         if !pools.contains_key(&claim.pool) {
             Arc::make_mut(claim).pool.clone_from(&self.claim.pool);
         }
@@ -148,6 +150,7 @@ impl Match {
 /// Returns the name of the pool's entry that differs from `entry` at most in name. Adds one if there is none.
 fn find_or_add(pool: &mut Vec<Advertisement>, mut entry: Advertisement) -> String {
     for existing in pool.iter() {
+        // Copy the name, so that the comparison covers only the other fields.
         entry.name.clone_from(&existing.name);
         if entry == *existing {
             return entry.name;

@@ -150,8 +150,8 @@ impl Previous {
 
     /// Chooses the previous owner after this node has taken the VIP `from` a peer.
     ///
-    /// An earlier owner that is still owed the VIP takes precedence, unless that peer has gone away too: the
-    /// peer then has the newer connections.
+    /// For example, n1 pauses, and the VIP moves to n2 and then here. If n2 handed it over and is still running, n1
+    /// stays the previous owner. If n2 has failed or stopped too, n2 replaces n1, because it has the newer connections.
     fn record_takeover(&mut self, now: Time, from: Option<&NodeName>, reason: MoveReason) {
         let is_away = matches!(reason, MoveReason::NodeDown | MoveReason::Leave);
         if !is_away && self.owes_vip_to_other_than(from) {
@@ -168,9 +168,12 @@ impl Previous {
 
     /// Records that a peer has disappeared, and whether it owned the VIP.
     pub(super) fn note_lost_peer(&mut self, now: Time, name: &NodeName, was_owner: bool) {
+        // This owner may itself be the unreachable node, in which case the peer is taking the VIP.
         if self.is_owner() && self.node.is_none() {
             self.role = Role::Contested { until: now + GRACE };
         }
+        // A standby remembers the lost owner, in case the VIP comes here later. An earlier owner that is still owed
+        // the VIP takes precedence.
         if was_owner && !self.is_owner() && !self.owes_vip_to_other_than(Some(name)) {
             self.node = Node::new(now, name.clone(), MoveReason::NodeDown);
             self.remember_as_standby(now);
@@ -196,7 +199,7 @@ impl Previous {
         }
     }
 
-    /// The node to which this owner passes unknown connections, and whether it may not come back.
+    /// The node to which this owner passes unknown connections. The flag is true while that node is not healthy.
     pub(super) fn relay(&self) -> Option<(&NodeName, bool)> {
         if !self.is_owner() {
             return None;

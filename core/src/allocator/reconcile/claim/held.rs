@@ -86,10 +86,10 @@ fn written_holders(
             fixed_terms.iter().all(|other| terms.may_share(other).is_ok())
         };
         let (fitting, waiting): (Vec<_>, Vec<_>) = wanted.into_iter().partition(fits);
-        let records = waiting
+        let previous_entries = waiting
             .iter()
             .filter_map(|holder| state.claim_entry_of(&holder.service));
-        fixed.extend(records.cloned());
+        fixed.extend(previous_entries.cloned());
         wanted = fitting;
         is_settled = waiting.is_empty();
     }
@@ -108,6 +108,7 @@ fn claim_entry(
 ) -> Option<Holder> {
     let service = &ipam.services().get(key)?.service;
     let recorded = claim.and_then(|claim| claim.spec.holders.iter().find(|holder| holder.service == *key));
+    // The recorded names are passed because they stay in effect until the BGPAdvertisements have been listed.
     let advertisements = ipam.advertisements(
         pool,
         service,

@@ -38,7 +38,8 @@ pub(super) fn edit(
         return FinalizerEdit::Keep;
     }
     let should_remove = if is_eligible && !is_enabled {
-        // A finalizer that reappears after we removed it belongs to another controller.
+        // The option is off, so remove the finalizer, but only once. If it reappears, another controller has added
+        // it.
         !progress.has_removed_finalizer
     } else {
         is_released(ipam, claims, &service.key)
@@ -73,6 +74,7 @@ fn is_released(ipam: &Ipam, claims: &ClaimReconciler, key: &ServiceKey) -> bool 
             return true;
         };
         let has_in_status = ipam.has_in_status(key, address);
+        // `is_last_holder` covers a Service that has left, while its claim has yet to enter the Releasing state.
         let is_holder = state.holders.contains_key(key) || state.is_last_holder(key);
         let is_announced = state.is_releasing_from(key) && !claims.is_withdrawn(address);
         !has_in_status && !is_holder && !is_announced

@@ -16,6 +16,7 @@ use crate::manifests::Manifest;
 
 #[derive(Default)]
 pub(super) struct Advertisements {
+    /// For each L2Advertisement, the pools that it selects and the entry that they get.
     all: Vec<(Selection, Rc<Layer2>)>,
     names: Definitions,
 }
@@ -24,6 +25,7 @@ impl Advertisements {
     pub(super) fn read(&mut self, object: &Manifest, findings: &mut Vec<Finding>) -> Result<()> {
         let (metadata, spec) = fields::resource::<AdvertisementSpec>(object, findings)?;
         let origin = object.describe();
+        // Reject a duplicate name. The error reads "<origin>: it is already defined in ...".
         self.names.add(&metadata.name, &origin, "it")?;
         check_selectors(object, "/spec", "ipAddressPoolSelectors")?;
         check_selectors(object, "/spec", "nodeSelectors")?;
@@ -61,28 +63,33 @@ impl Advertisements {
                 }
             }
         }
-        let default = Layer2::on_all_nodes(or_all(Vec::new()));
+        let all_interfaces = or_all(Vec::new());
+        let default = Layer2::on_all_nodes(all_interfaces);
         for (position, (pool, announced)) in config.pools.iter_mut().zip(announced).enumerate() {
-            // `routed` has the pools that a BGP advertisement selects, each with whether any peer gets its routes.
-            let reaches_bgp_peer = routed.get(&position);
-            match (announced, reaches_bgp_peer) {
-                // In MetalLB's older formats, a pool has `protocol: layer2` instead of an L2Advertisement.
-                (Announced::ByProtocol(Protocol::Layer2), _) => pool.announce(&default)?,
-                _ if !pool.layer2.is_empty() => {}
-                (Announced::ByAdvertisements(_), None) => {
+            // In MetalLB's older formats, a pool has `protocol: layer2` instead of an L2Advertisement.
+            if matches!(announced, Announced::ByProtocol(Protocol::Layer2)) {
+                pool.announce(&default)?;
+            }
+            if !pool.layer2.is_empty() {
+                continue;
+            }
+            // Layer 2 does not announce the pool, so check that BGP does.
+            let Some(&reaches_bgp_peer) = routed.get(&position) else {
+                // No BGP advertisement selects the pool either.
+                if matches!(announced, Announced::ByAdvertisements(_)) {
                     config.findings.push(pool.not_advertised("L2Advertisement"));
                 }
-                (_, Some(false)) => {
-                    let message = format!(
-                        "The pool {:?} is announced only by BGP, but no peer gets its routes.",
-                        pool.name
-                    );
-                    let finding = Finding::new(Reason::BgpOnly, &pool.origin, message);
-                    config
-                        .findings
-                        .push(finding.with_fix("Add its peers to the input, or correct the advertisement."));
-                }
-                _ => {}
+                continue;
+            };
+            if !reaches_bgp_peer {
+                let message = format!(
+                    "The pool {:?} is announced only by BGP, but no peer gets its routes.",
+                    pool.name
+                );
+                let finding = Finding::new(Reason::BgpOnly, &pool.origin, message);
+                config
+                    .findings
+                    .push(finding.with_fix("Add its peers to the input, or correct the advertisement."));
             }
         }
         Ok(())

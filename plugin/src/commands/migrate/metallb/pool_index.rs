@@ -82,6 +82,8 @@ impl<'a> PoolIndex<'a> {
             .filter_map(|name| self.by_name.get(name).copied())
             .collect();
         for selector in selectors.iter().map(selector) {
+            // To avoid testing every pool, start from those that meet the selector's most restrictive `In`
+            // requirement.
             let candidates: Vec<_> = match self.by_label.narrowest(&selector) {
                 Some((key, values)) => self.by_label.with(key, values).flatten().copied().collect(),
                 None => all().collect(),
