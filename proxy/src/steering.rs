@@ -4,7 +4,15 @@
 //! [`Steering`], and `rules` turns it into nftables rules. All components share the types in this file.
 //!
 //! A [`Step`] is the way that new flows take: direct, masquerade, or kube-proxy. A firewall or route that blocks a step
-//! is an *obstacle*. A *notice* is a packet by which a node tells its peers that it has a flow or a client.
+//! is an *obstacle*.
+//!
+//! Only the pod's node has a flow's conntrack entry, so the other nodes must find that node. There are two ways. With a
+//! *notice*, a node tells its peers that it has a flow, or a client with session affinity. In a *search*, a packet of
+//! an unknown flow is passed from node to node until one has the entry.
+//!
+//! The rules stay in the kernel when the proxy hangs or stops, and then miss changes of pods. Each proxy therefore
+//! sends *proxy heartbeats* to its own rules and to those of its peers. Rules that no longer hear their own proxy put
+//! the node on *standby*, where its pods are only a last resort.
 
 pub(crate) mod gateways;
 pub(crate) mod ids;
@@ -28,9 +36,11 @@ pub(crate) const BINDING_PORT: u16 = 1;
 pub(crate) struct Steering<'a> {
     pub(crate) host: &'a Host,
     pub(crate) peers: &'a Peers,
-    /// The peers that may steer for this node while it sends no heartbeats.
+    /// The peers to which the rules may pass clients' packets on standby. A peer whose proxy runs has a current view of
+    /// the pods, and chooses one in this node's place.
     pub(crate) delegates: &'a [IpAddr],
-    /// Whether this node may have missed notices. A UDP flow or a client that it does not know may then be an old one.
+    /// Whether this node may have missed notices. An unknown UDP flow or client may then already have a pod on a peer,
+    /// so the rules search for it before they treat it as new.
     pub(crate) lacks_notices: bool,
     pub(crate) standing: Standing,
     pub(crate) ports: &'a [ServicePort],
@@ -47,8 +57,10 @@ pub(crate) enum Standing {
     Stale,
 }
 
-/// A packet to the probe port that tells a node's rules that the sender's proxy runs. The rules answer it only while
-/// their own node is on standby. The discriminant is the payload, so it is frozen.
+/// A proxy heartbeat: a UDP packet to the probe port, which tells the receiver's rules that the sender's proxy runs.
+///
+/// It also asks whether the receiver is on standby. A stopped proxy cannot say so itself, so its rules do: they answer
+/// only on standby. The discriminant is the payload, and must stay the same across versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Heartbeat {
     /// The sender does not serve, and only asks whether the receiver is on standby.
@@ -117,17 +129,18 @@ pub(crate) struct ServicePort {
     pub(crate) step: Step,
     /// The single clients that an obstacle blocks, each with the step that serves it.
     pub(crate) client_steps: BTreeMap<IpAddr, Step>,
-    /// Whether `tracking_nodes` includes the nodes that probes cannot reach because of a firewall between the nodes.
+    /// Whether searches also visit the nodes to which a firewall blocks this node's probes. Established connections may
+    /// still pass that firewall. If true, `tracking_nodes` includes those nodes.
     pub(crate) searches_blocked: bool,
-    /// The nodes that may have conntrack entries of the port's flows, in order of address. The packet of an unknown
-    /// flow visits them in turn.
+    /// The nodes that may have conntrack entries of the port's flows, sorted by address. A search visits them in this
+    /// order.
     pub(crate) tracking_nodes: Vec<IpAddr>,
     /// The peers that get this node's notices.
     pub(crate) audience: Vec<IpAddr>,
     /// The node that answers ARP or NDP for the VIP, as far as its claim says.
     pub(crate) owner: Option<IpAddr>,
-    /// Whether the port serves DNS over UDP. Such flows never wait for a silent node, although a resolver that reuses
-    /// its source ports makes them look long-lived.
+    /// Whether the port serves DNS over UDP. A long-lived UDP flow normally waits for its node if that falls silent, to
+    /// keep its pod. DNS flows never wait: they look long-lived only because resolvers reuse source ports.
     pub(crate) is_dns: bool,
     /// The timeout of ClientIP affinity.
     pub(crate) affinity: Option<Duration>,
@@ -156,7 +169,8 @@ pub(crate) struct Endpoint {
     pub(crate) is_ready: bool,
     /// Whether the proxy on the endpoint's node has found that the pod has exited.
     pub(crate) is_failing: bool,
-    /// Whether the endpoint's node has only just become a tracking node, which the other nodes may not know yet.
+    /// Whether the endpoint's node has only just joined `tracking_nodes`. New flows avoid it for now, so that the
+    /// peers' notices about existing flows reach it first.
     pub(crate) is_new: bool,
 }
 
@@ -182,7 +196,7 @@ pub(crate) struct Flow {
     pub(crate) client: SocketAddr,
 }
 
-/// A client address at one frontend: the unit that the detectors test.
+/// A client address at one frontend. The proxy looks for obstacles separately for each such pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Subject {
     pub(crate) frontend: Frontend,
@@ -306,8 +320,8 @@ impl Steering<'_> {
 
     /// The endpoints for new flows. Terminating ones, and then failing ones, are used only if no live node has better.
     ///
-    /// Equally good endpoints on dead nodes are included, so that a node's death does not shift the others' hash
-    /// ranges.
+    /// A hash of the flow selects among the endpoints' nodes. Equally good endpoints on dead nodes stay in the list, so
+    /// that a node's death does not shift the other nodes' hash ranges.
     pub(crate) fn usable<'p>(&self, port: &'p ServicePort) -> Vec<&'p Endpoint> {
         // Tuples compare from the left, and `true` wins. So the best endpoint is first of all on a steering node,
         // then not failing, and then ready.

@@ -104,8 +104,8 @@ async fn check(client: &Client<HttpConnector, Empty<Bytes>>, url: &Uri) -> (Chec
     let headers = request.headers_mut();
     headers.insert(CONNECTION, HeaderValue::from_static("keep-alive"));
     headers.insert(REQUIRE_API_HEADER, HeaderValue::from_static("false"));
-    // A timeout of ferrolb-proxy counts as `Closed`, like a refused connection during a restart. Its rules keep
-    // forwarding meanwhile, and moving the VIPs would break the connections that kube-proxy carries.
+    // The tracker takes `Closed` for a restart, and excuses it for 60 s. A timeout of ferrolb-proxy is excused too. Its
+    // rules keep forwarding meanwhile, and moving the VIPs would break the connections that kube-proxy carries.
     let on_timeout = if url.path() == DATAPATH_CHECK {
         Check::Closed
     } else {

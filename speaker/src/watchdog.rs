@@ -1,9 +1,9 @@
 //! Detects stalls of the protocol thread. A speaker that was stopped or starved of CPU may have been replaced, and
 //! must not answer until it has synced again.
 //!
-//! Tasks wake in no fixed order, so the announcer could answer queued requests before the driver notices the stall.
-//! It therefore checks the watchdog before every send. It keeps its VIPs and groups meanwhile, since the node may
-//! still own them.
+//! Tasks wake in no fixed order, so the announcer could answer queued requests before the driver notices the stall. The
+//! announcer therefore checks the watchdog before every send. It keeps its VIPs and their multicast groups meanwhile,
+//! since the node may still own them.
 //!
 //! A *turn* is one pass of the protocol driver's event loop.
 //!

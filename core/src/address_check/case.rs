@@ -163,7 +163,7 @@ impl Case {
         self.prober_index
     }
 
-    /// Records that the check is due but cannot run, as during a drain or while no pod is ready. Only a failure
+    /// Records that the check is due but cannot run, as while the node is drained or no pod is ready. Only a failure
     /// survives that, so that the VIP does not return to a node that is probably still broken.
     pub(super) fn suspend(&mut self) -> Disposition {
         let (failure, cycles) = match &self.state {

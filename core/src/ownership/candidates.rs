@@ -11,7 +11,8 @@
 //! For example, n1, n2 and n3 are eligible, and n3's kube-proxy is unhealthy. The candidates are n1 and n2. If their
 //! proxies fail too, all three are equally fit, and are all candidates.
 //!
-//! A peer's interfaces, proxy health and startup stage come from its gossiped *profile*.
+//! Each speaker gossips its interfaces, proxy health and startup stage. That message is its *profile*, which is
+//! unrelated to the failover profile.
 
 use std::net::IpAddr;
 
@@ -116,7 +117,8 @@ impl<'a> Candidates<'a> {
         self.peers.local()
     }
 
-    /// Whether this process has stalled, and has not yet learned which VIPs its peers took meanwhile.
+    /// Whether this speaker is recovering from a stall: it was frozen or starved of CPU, so its peers may have taken
+    /// its VIPs. It has yet to learn which.
     pub(crate) const fn is_resuming(self) -> bool {
         self.lifecycle.is_resuming()
     }
@@ -126,8 +128,9 @@ impl<'a> Candidates<'a> {
         self.lifecycle.is_exiting()
     }
 
-    /// The rules for whether one node is eligible. An excluded or drained node is a last resort: it is eligible only if
-    /// no *substitute* can own the VIP. The substitutes are the speakers that are ready, or were a moment ago.
+    /// The rules for whether one node is eligible. A Node that is excluded or drained is a last resort: it is eligible
+    /// only if no other node can own the VIP. The nodes that count for this are the *substitutes*, whose speakers are
+    /// ready or were a moment ago.
     pub(crate) fn rules(self) -> EligibilityRules<'a, impl Fn(&NodeName) -> bool> {
         EligibilityRules::new(self.cluster_state(), move |node| self.peers.is_live(node))
             .with_substitutes(self.view.substitutes.speakers())
@@ -158,7 +161,8 @@ impl<'a> Candidates<'a> {
         self.view.steering.steers_all()
     }
 
-    /// Whether this speaker lacks a current list of pods although its other watches work, as just after its start.
+    /// Whether this speaker is waiting for the list of pods while its other watches work, as just after its start. It
+    /// cannot yet tell which candidates have a pod, so decisions that are not urgent wait.
     pub(crate) fn is_listing_pods(self) -> bool {
         self.pods().is_outdated() && !self.cluster_state().is_outdated
     }
@@ -168,7 +172,8 @@ impl<'a> Candidates<'a> {
         self.lifecycle.is_current()
     }
 
-    /// Whether a VIP belongs on a node, even while that node's speaker is down.
+    /// Whether a node has all the VIP's serving pods, is allowed to own the VIP, and the user prefers no other
+    /// candidate. A move would then gain nothing, so the VIP may wait for that node while its speaker is down.
     pub(crate) fn belongs_on(self, vip: IpAddr, node: &NodeName) -> bool {
         let has_all_serving_pods = self.pods().depends_on(vip, node);
         if !has_all_serving_pods || !self.rules().is_allowed(vip, node) {
@@ -243,12 +248,13 @@ impl<'a> Candidates<'a> {
         fitter.map(|(_, fitness)| fitness).max()
     }
 
-    /// Whether a peer that becomes ready could displace this node as a candidate.
+    /// Whether this node has a weakness: its Node is NotReady, or its fitness is not perfect. Only then can a peer that
+    /// finishes its startup displace it as a candidate.
     pub(crate) fn can_be_displaced(self, vip: IpAddr) -> bool {
         !self.cluster_state().is_ready(self.local()) || self.local_fitness(vip) < BEST
     }
 
-    /// The ready peers that are candidates.
+    /// The candidates other than this node, to which it could hand the VIP over.
     pub(crate) fn others(self, vip: IpAddr) -> Vec<&'a NodeName> {
         let mut nodes = self.fittest(vip, &[Stage::Ready]);
         nodes.retain(|node| *node != self.local());
@@ -271,7 +277,8 @@ impl<'a> Candidates<'a> {
         self.rules().has_preferences(vip) || self.pods().is_better_elsewhere(vip, self.local())
     }
 
-    /// The candidates that own at least two VIPs fewer than this node and are no less preferred.
+    /// The targets for rebalancing: the candidates that own at least two VIPs fewer than this node, and have at least
+    /// its priority.
     pub(crate) fn less_loaded(self, now: Time, vip: IpAddr, load: &Load) -> Vec<&'a NodeName> {
         let own = self.priority(vip, self.local());
         let mut nodes = self.others(vip);
@@ -322,7 +329,8 @@ impl<'a> Candidates<'a> {
             .is_none_or(|nodes| !nodes.contains(node))
     }
 
-    /// False if the node lacks a default route of the VIP's family that its peers have.
+    /// Whether the node can reply to clients beyond the LAN as well as its peers can. False if they have a default
+    /// route of the VIP's family and the node has none.
     fn is_routed(self, vip: IpAddr, node: &NodeName) -> bool {
         let lacks_route = self
             .view
@@ -337,7 +345,8 @@ impl<'a> Candidates<'a> {
         self.stance(vip).is_some()
     }
 
-    /// False if the node's link to the VIP's network is known to be cut off.
+    /// Whether the node reaches the VIP's network, as far as is known. A link can be up and still be cut off, as on the
+    /// wrong VLAN. Each speaker probes its own links for that.
     fn is_connected(self, vip: IpAddr, node: &NodeName, links: Links<'_>) -> bool {
         let is_vip_link =
             |index| network_link(self.cluster_state(), vip, links).is_some_and(|link| link.index == index);
@@ -373,7 +382,8 @@ impl<'a> Candidates<'a> {
 
     /// Whether this Node is NotReady and a Ready peer can serve the VIP at least as well.
     ///
-    /// The peer must have working API watches: two nodes with stale views could otherwise defer to each other.
+    /// The peer must have working API watches. With stale views, n1 and n2 could each see only the other as Ready, and
+    /// both would leave the VIP to the other.
     fn defers_to_ready_peer(self, vip: IpAddr) -> bool {
         // An owner acts on a Node's readiness only once that has lasted a while, to avoid needless moves.
         let is_stable = |node| !self.is_owner || self.view.is_readiness_stable(node);
@@ -391,7 +401,8 @@ impl<'a> Candidates<'a> {
             })
     }
 
-    /// The eligible peers in the given stages, with their fitness. `fitter_than` leaves out all that do not exceed it.
+    /// The eligible peers in the given startup stages, with their fitness. If `fitter_than` is set, only the peers with
+    /// a higher fitness are returned.
     fn eligible_peers(
         self,
         vip: IpAddr,
@@ -476,7 +487,8 @@ impl<'a> Ranker<'a> {
         }
     }
 
-    /// The first candidate and this node's position.
+    /// Orders a VIP's candidates for a takeover. Returns the first, and this node's position, which decides how long it
+    /// waits before taking the VIP.
     pub(crate) fn rank(&mut self, vip: IpAddr, load: &Load) -> Option<Rank> {
         let previous = self.previous.replace(vip);
         if !previous.is_some_and(|previous| self.are_equivalent(previous, vip)) {
@@ -493,7 +505,7 @@ impl<'a> Ranker<'a> {
         load.rank_by(vip, &self.nodes, self.candidates.local(), priority)
     }
 
-    /// Whether two VIPs are in the same subnets and their claims put the same requirements on a node.
+    /// Whether two VIPs must have the same candidates, so that one list serves both.
     fn are_equivalent(&self, a: IpAddr, b: IpAddr) -> bool {
         let cluster = self.candidates.cluster_state();
         let (Some(claim_a), Some(claim_b)) = (cluster.claims.get(&a), cluster.claims.get(&b)) else {

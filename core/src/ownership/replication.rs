@@ -157,7 +157,8 @@ impl Replicator {
         self.replies.insert((to.clone(), Reply::Digest));
     }
 
-    /// Asks every peer for a digest that is newer than `now`.
+    /// Asks every peer for a digest that is newer than `now`. The versions in the replies reveal any records that this
+    /// node has missed, as during a stall.
     pub(crate) const fn request_digests(&mut self, now: Time) {
         self.digests_wanted_after = now;
     }
@@ -224,7 +225,8 @@ impl Replicator {
         }
     }
 
-    /// Called when a digest arrives. Advances a round that is due soon, so that speakers wake up together.
+    /// Called when a digest arrives. If this node's own digests are due soon, sends them now, while it is awake anyway.
+    /// The speakers' rounds thus come to coincide.
     pub(crate) fn align_digests(now: Time, timers: &mut Timers) {
         let soon = now + timers.timing().digest / 2;
         if timers.get(Timer::Digest).is_some_and(|at| at <= soon) {
@@ -325,8 +327,8 @@ impl Session {
         self.resend_at = None;
     }
 
-    /// Sends the state that the peer lacks. If that exceeds the window, also queues a digest, which stops the peer
-    /// from taking VIPs whose records are still to come.
+    /// Sends the state that the peer lacks. If that exceeds the window, also queues a digest. Its table version tells
+    /// the peer that more records are coming. The peer would otherwise take their VIPs, which look unowned.
     fn push(
         &mut self,
         now: Time,

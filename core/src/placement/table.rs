@@ -2,6 +2,10 @@
 //!
 //! A *member* is a speaker in the gossip group, and a *record* is its statement that it owns or has released a VIP.
 //!
+//! A record includes the owner's *takeover slot*. All speakers rank the candidates for an unowned VIP. The first has
+//! slot 0 and takes the VIP at once, and each later slot waits a little longer. If two take it at the same epoch, the
+//! lower slot wins.
+//!
 //! Each change to a [`Table`] gets the next version. [`Changes`] holds every entry whose latest change is in
 //! a range of versions, so a [`Replica`] that is complete up to the start of the range becomes complete up to
 //! its end. Replicas that have caught up with the table are thus identical. Lost, duplicated or reordered

@@ -1,11 +1,14 @@
-//! Reliably tells each peer what it must know before this speaker fails: the grace periods that this speaker asks for,
-//! and the state of its BGP routes. That message is an *advisory*. It also tells a peer that the peer's own node has paused.
+//! Delivers *advisories*, and repeats them until they are acknowledged. An advisory holds what the peers must already
+//! know when this speaker fails: how long to wait for it, and the state of its BGP routes.
 //!
 //! For example, n1's BGP session comes up, so n1 sends version 7 of its advisory. The datagram is lost, and n1 repeats it
 //! after 50 ms. n2 then replies with `ack: 7`, and nothing more is sent until the content changes or n2 rejoins.
 //!
-//! A *grace period* is how long peers wait for a silent speaker before they take its VIPs. A *pause* is a freeze of a whole
-//! node, which that node's own clock may not show. A *boot* is one run of a speaker.
+//! A *grace period* is how long peers wait for a silent speaker before they take its VIPs. A *boot* is one run of a
+//! speaker.
+//!
+//! A *pause* is a freeze of a whole node, as for a VM snapshot. A node that has paused asks for an extra grace period.
+//! Its own clock may not show the pause, so its peers tell it in their advisories.
 
 mod wire;
 
@@ -53,7 +56,7 @@ struct Peer {
     is_ack_due: bool,
     /// This speaker's advisory, until the peer acknowledges it.
     unacknowledged: Option<Delivery>,
-    /// The start of a pause of the peer, until it has acknowledged the report.
+    /// When the peer's node began a pause. It is kept until the peer acknowledges an advisory that says so.
     paused_at: Option<Time>,
 }
 

@@ -149,9 +149,9 @@ fn of_workload(snapshot: &Snapshot, workload: &Workload) -> Option<Finding> {
     )
 }
 
-/// A sort key that is greatest for the unready pod that most likely has a fault of its own. Least suspect is a pod
-/// that awaits its turn in a rollout, and then one that is still starting. Most suspect is one with a waiting
-/// reason such as `CrashLoopBackOff`.
+/// A sort key that is greatest for the unready pod that most likely has a fault of its own. Lowest is a pod that waits
+/// for its place in the rollout, and next one that is still starting. Highest is one with a waiting reason such as
+/// `CrashLoopBackOff`.
 fn blame_order(pod: &Pod) -> [bool; 3] {
     [!pod.awaits_turn, !pod.is_starting(), !pod.waiting.is_empty()]
 }

@@ -1,12 +1,17 @@
 //! Decides when this node repeats its notices, and whether it may have missed notices of its peers.
 //!
-//! A *notice* tells the peers that a UDP flow, or a client with session affinity, is on this node. A node without that
-//! knowledge would take the next packet as new, and might choose another pod. The rules send notices only while the
-//! client sends, so the proxy covers the silent ones with a *replay*: a notice for each flow and client of a port.
+//! A datagram does not show whether its flow is new. A node that does not know the flow treats it as new, and may
+//! choose another pod. The flow's node therefore sends its peers a *notice*, which says that the flow is there. The
+//! same applies to a client with session affinity.
+//!
+//! The nftables rules make notices by copying the client's packets, so an idle client causes none. The proxy makes up
+//! for that with a *replay*: it sends a notice for each flow and client of a Service port.
 //!
 //! For example, a Service scales up to n3, which changes the hash that places new flows. n1 and n2 replay the port at
-//! once, and twice more, so n3 passes their flows on to them. If n3 has just started, it has a *gap* (it has missed
-//! notices), and asks its peers about every unknown flow for 2 s.
+//! once, and twice more, so n3 passes their flows on to them.
+//!
+//! A node that has just started or was cut off has a *gap*: it has missed notices. Until 2 s after the gap, its rules
+//! pass each unknown flow from peer to peer, in case one has its conntrack entry.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -26,7 +31,8 @@ const CATCH_UP: Duration = Duration::from_secs(2);
 /// because notices can be lost.
 const PAUSES: [Duration; 3] = [Duration::from_secs(1), Duration::from_millis(100), Duration::ZERO];
 
-/// The interval between notices of long-lived UDP flows while nothing changes. The peers forget a session after 60 s.
+/// The interval between *reminders*: notices of long-lived UDP flows that are sent although nothing has changed.
+/// Without a notice, the peers forget such a flow after 60 s.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(45);
 
 #[derive(Default)]
@@ -139,7 +145,8 @@ impl Replication {
     }
 }
 
-/// Whether this node's own link may be down or only just back: no peer has been answering for some seconds.
+/// Whether this node's own link may be down or only just back. A single *steady* peer rules that out: one that has been
+/// answering liveness probes for some seconds.
 fn may_be_cut_off(peers: &Peers) -> bool {
     !peers.values().any(|state| state.is_steady())
 }

@@ -1,8 +1,12 @@
 //! Decides from probes whether the network between this node and each peer carries steered traffic.
 //!
-//! Steered packets have a source address that is not the sending node's, bypass conntrack in the output hook, and show
-//! a firewall only one direction of their connection. A *round* imitates that: it sends a SYN and an ACK for a VIP's
-//! port to the peer, whose rules send both back. A round fails only while the peer answers liveness probes.
+//! A network that carries ordinary traffic may still drop steered packets. They keep the client's source address, which
+//! looks spoofed. They bypass conntrack in the output hook. And a firewall between the nodes sees only one direction of
+//! their connection, because replies go straight to the client.
+//!
+//! A *round* imitates such packets: it sends a SYN and an ACK for a VIP's port to the peer, whose rules send both back.
+//! Separate *liveness probes*, which are ordinary UDP, show whether the peer is up. A lost round counts against the
+//! path only while the peer answers those.
 //!
 //! For example, a hypervisor's stateful firewall passes the SYN, but drops the ACK because it saw no SYN-ACK. The
 //! rounds then speed up from one to four a second, and the 16th failure blocks the path with the cause
@@ -52,7 +56,8 @@ impl Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Blocked {
     pub(crate) cause: Cause,
-    /// Whether the path has been blocked for [`REPORTED_WITHIN`], and its latest round did not pass.
+    /// Whether the peer has had time to react: the path has been blocked for [`REPORTED_WITHIN`], and its latest round
+    /// did not pass.
     pub(super) is_settled: bool,
 }
 
@@ -317,9 +322,12 @@ impl Path {
         if let Some(cause) = self.evidence.verdict()
             && (target.has_rules() || is_on_this_node(cause))
         {
-            // Once a blocked path is settled, one of its ends must stop steering (see `partition`). Suppose that the
-            // peer has stopped, and the firewall is then removed. The peer may resume while this node still has its
-            // verdict, and this node would then stop instead. To prevent that, one passed round clears `is_settled`.
+            // One end of a blocked path must stop steering, so that all nodes agree on which node to skip (see
+            // `partition`). If the path is settled and the peer still steers, this node may be the one to stop.
+            //
+            // Suppose that n2 has stopped, and the firewall is then removed. n2 may resume before n1 has the three
+            // passed rounds that end its verdict. n1 would then stop needlessly. To prevent that, the first passed
+            // round already clears `is_settled`.
             let is_settled = now >= self.last_unblocked + REPORTED_WITHIN && outcome != Outcome::Passed;
             return State::Blocked(Blocked { cause, is_settled });
         }
@@ -338,7 +346,8 @@ pub(crate) const fn is_on_this_node(cause: Cause) -> bool {
     matches!(cause, Cause::OutputFilter | Cause::ProbesUnavailable)
 }
 
-/// Whether steered datagrams cross a path that is blocked for this cause.
+/// Whether steered datagrams cross a path that is blocked for this cause. `StatefulFirewall` concerns only TCP's
+/// handshake, and `ProbesUnavailable` only means that this node may not send probes.
 pub(crate) const fn passes_udp(cause: Cause) -> bool {
     matches!(cause, Cause::StatefulFirewall | Cause::ProbesUnavailable)
 }

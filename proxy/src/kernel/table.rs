@@ -1,7 +1,8 @@
 //! One of FerroLB's nftables tables: installs rulesets, reads sets, and detects *damage* by other programs.
 //!
-//! The steering rules work only while their *permits* last. These are expiring set elements, one per interface, that
-//! the proxy keeps renewing.
+//! Rules stay in the kernel when the proxy exits. They should keep steering during a restart, but not after an
+//! uninstall. They therefore work only while their *permits* last: expiring set elements, one per interface, that the
+//! proxy keeps renewing.
 //!
 //! Detecting damage takes an *audit*, which reads the whole table. The kernel counts all nftables transactions in a
 //! *generation* number, so the audit is skipped while only the proxy's own renewals have advanced that number.
@@ -93,15 +94,17 @@ impl Table {
             self.abandon();
             return Err(error);
         }
-        // Count the renewal only if it advanced the generation by exactly one.
+        // Count the renewal only if it advanced the generation by exactly one. Otherwise another program may have made
+        // a change, and the next audit must not be skipped.
         if self.socket.generation() == next {
             RENEWALS.set(RENEWALS.get().wrapping_add(1));
         }
         Ok(())
     }
 
-    /// Renews a permit of the previous process's rules. It covers the interfaces that still have
-    /// [`Permit::Established`], which lasts longest.
+    /// Keeps the previous process's rules in force while this process cannot list the cluster's objects, and so has no
+    /// rules of its own. Renews `permit` on the interfaces that still have [`Permit::Established`], which lasts
+    /// longest.
     pub(super) fn renew_inherited(&self, permit: Permit) -> Result<()> {
         let set = Set::Permit(permit);
         let indexes = self

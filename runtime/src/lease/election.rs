@@ -3,7 +3,7 @@
 //! Points in time are `Duration`s since boot, from `clock::boottime`.
 //!
 //! In each round, the caller reads the Lease and passes it to `observe`, makes the write that `step` returns, and
-//! reports a success to `written`. For example, a standby sees the same resource version for the Lease's duration of
+//! reports a success to `written`. For example, a follower sees the same resource version for the Lease's duration of
 //! 4 s, so `step` returns `Replace`. After that write, the replica leads for 3 s, and renews every second.
 
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(super) struct Election {
     seen: Seen,
     /// The Lease's resource version and when it was first observed.
     unchanged: Option<(String, Duration)>,
-    /// When this replica must step down unless it renews the Lease. `None` on a standby.
+    /// When this replica must step down unless it renews the Lease. `None` on a follower.
     deadline: Option<Duration>,
 }
 
@@ -72,7 +72,7 @@ impl Election {
         &self.name
     }
 
-    /// The renewal deadline, or `None` on a standby.
+    /// The renewal deadline, or `None` on a follower.
     pub(super) fn deadline(&self) -> Option<Duration> {
         self.deadline
     }
@@ -154,7 +154,7 @@ impl Election {
 
     /// Steps down and returns the update that releases the Lease, if this replica holds it.
     pub(super) fn released(&mut self) -> Option<Lease> {
-        // A standby has no deadline, and nothing to release.
+        // A follower has no deadline, and nothing to release.
         self.deadline.take()?;
         let Seen::Present(lease) = &self.seen else {
             return None;

@@ -3,18 +3,21 @@
 //! The VIP is translated to the node's own address rather than added to an interface. The kernel then never answers
 //! ARP for it, and neither the kubelet nor the CNI can mistake it for the node's.
 //!
-//! Besides that DNAT, the rules do two things:
-//! - They *relay*. After a move, the new owner gets segments of connections that its conntrack does not know. It
-//!   copies them to the previous owner, or resets them once that node is given up.
-//! - They *admit*. Some firewalls accept every translated connection, which would expose all the node's ports. The
-//!   rules show such a firewall each client's first packet without DNAT, and translate only what it accepts.
+//! Besides that DNAT, the rules *relay*. After the VIP moves from n1 to n2, existing connections still end on n1, but
+//! their segments arrive at n2. n2's conntrack does not know them, so n2 copies them to n1. Once n2 stops relaying, it
+//! resets those connections.
+//!
+//! The rules also *admit*. Some firewalls, such as firewalld, accept every connection with DNAT, which would expose all
+//! the node's ports. The rules therefore rewrite the destination of a client's first packet without DNAT, so that the
+//! firewall filters it as usual. If the packet passes, they record the client and port, and drop the packet. Its
+//! retransmission then gets DNAT.
 //!
 //! A [`Program`] is one rule under construction. Each helper appends a match or an action, so
 //! `discard(mid_stream(self.to_vip()))` drops the VIP's TCP segments other than SYNs.
 //!
-//! A *standby* is a node that does not own the VIP. For example, a client's SYN to port 6443 of the VIP is
-//! translated to the node's address, on the owner and on a healthy standby alike. An ACK of an unknown connection
-//! is dropped by a standby, and relayed or reset by the owner.
+//! Every node has rules. For example, a client's SYN to port 6443 of the VIP is translated to the node's address, on
+//! the owner and on a healthy non-owner alike. An ACK of an unknown connection is dropped by a non-owner, and relayed
+//! or reset by the owner.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -139,12 +142,13 @@ pub(super) struct Delivery {
     pub(super) ports: Ports,
     pub(super) is_owner: bool,
     /// `Serving` is normal operation. `Holding` drops new connections from the LAN before a planned move. `Failing`
-    /// and `Evicting` mean that the local API server is unhealthy, and with `Evicting` a standby resets its
+    /// and `Evicting` mean that the local API server is unhealthy, and with `Evicting` a non-owner resets its
     /// connections.
     pub(super) phase: Phase,
     /// Ports on which another program listens on the VIP itself.
     pub(super) unmapped: BTreeSet<u16>,
-    /// Identifies the rules of a firewall that accepts every translated connection.
+    /// Set if the node's firewall accepts every translated connection. The value is a hash of its rules, and reveals an
+    /// edit, after which it may accept different clients.
     pub(super) firewall: Option<u64>,
     /// Set while the owner relays. The relay is *in doubt* while the previous owner may not come back.
     pub(super) relay: Option<Relay>,
@@ -213,8 +217,9 @@ impl Delivery {
         rules
     }
 
-    /// Matches the connections that this node and its pods opened before it became the owner. Only those still
-    /// have the VIP as their destination after DNAT.
+    /// Matches the connections that this node and its pods opened before it became the owner. Those went to another
+    /// node untranslated, so their destination is still the VIP. Later connections are translated to this node's
+    /// address.
     fn own_connections(&self) -> Program {
         self.to_vip()
             .protocol(TCP)
@@ -263,8 +268,9 @@ impl Delivery {
 
     /// Translates or drops the new connections from the LAN and from pods.
     ///
-    /// A healthy standby delivers what arrives from the LAN, so that its rules precede its first announcement and
-    /// clients with a stale ARP entry are served. Its own traffic and that of its pods go to the owner.
+    /// A healthy non-owner also delivers what arrives from the LAN. That serves clients with a stale ARP entry. It also
+    /// means that the rules are already in place when the node takes the VIP and announces it. A non-owner's own
+    /// traffic and that of its pods go to the owner.
     fn incoming(&self) -> Vec<Program> {
         let mut rules = Vec::new();
         if self.phase == Phase::Holding {
@@ -368,8 +374,9 @@ impl Delivery {
             .reset()
     }
 
-    /// Drops the resets by which the kernel refuses connections to this port. The API server closes its port before a
-    /// check can notice, and the client's next SYN reaches the next owner.
+    /// Drops the resets by which the kernel refuses connections to this port. An API server that stops closes its port
+    /// before the health check notices. A reset would fail the client at once. Without it, the client retransmits its
+    /// SYN, and reaches the next owner.
     fn hide_refusals(&self, port: u16) -> Program {
         let rule = self.packets(Field::Source, self.vip).protocol(TCP);
         let rule = rule
@@ -415,8 +422,9 @@ impl Relay {
 
     /// Relays the segments that this node and its pods send to the VIP.
     ///
-    /// The kernel would send these segments to a stale neighbor entry, whose node may route them back. They would loop,
-    /// and an ICMPv6 redirect would then tell the pod that the VIP is on its own link.
+    /// The VIP is on no interface, so the kernel would send these segments to the MAC address that it last resolved for
+    /// the VIP. That node may route them back. They would loop, and an ICMPv6 redirect would then tell the pod that the
+    /// VIP is on its own link.
     fn relay_own_segments(
         self,
         segments: Program,
@@ -432,7 +440,7 @@ impl Relay {
             discard(relayed(routed.clone())),
             discard(self.copy(routed, forwarding)),
             // The node's own segments are not dropped: TCP would take them for unsent, and ignore their
-            // acknowledgments. The original gets its TTL back, because a standby resets relayed segments.
+            // acknowledgments. The original gets its TTL back, because a non-owner resets relayed segments.
             with_ttl(self.copy(segments, forwarding), DEFAULT_TTL),
         ])
     }

@@ -1,8 +1,11 @@
 //! Decides which `Announced` conditions to write, without I/O.
 //!
-//! A claim or Service has this condition only while something is wrong. For example, a claim is allocated, and no
-//! speaker records an owner or a cause. The claim becomes a *suspect*, and after the timeout the monitor writes the
-//! reason `NoSpeaker` to it. Once the watch shows that condition, the monitor mirrors it to the claim's Services.
+//! A claim or Service has this condition only while something is wrong. Normally the speakers write to each claim
+//! either its owner, or the *cause* why no node can announce it. If no speaker runs, only the controller can say so.
+//!
+//! For example, a new claim gets neither an owner nor a cause. The reason `NoSpeaker` is now *pending*, and after the
+//! timeout the monitor writes it to the claim. Once the watch shows that condition, the monitor mirrors it to the
+//! claim's Services.
 //!
 //! A *stored* reason is the one that an object has in the API, and a *wanted* reason is the one that it should have.
 //!
@@ -41,18 +44,18 @@ const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct Monitor {
-    /// How long a claim is a suspect before it gets a condition. With zero, only the speakers' reasons are reported.
+    /// How long a reason is pending before it is written. With zero, only the speakers' reasons are reported.
     timeout: Duration,
-    suspects: BTreeMap<IpAddr, Suspect>,
+    pending_reasons: BTreeMap<IpAddr, PendingReason>,
     /// When speakers last reported on a claim that was waiting for them.
     speaker_progress_at: Time,
     /// The last write to each object, for backoff.
     attempts: BTreeMap<ObjectKey, Attempt>,
 }
 
-/// A claim that gets a condition after the timeout, unless its reason changes first.
+/// A reason that is written to its claim if it lasts for the timeout.
 #[derive(Clone, Copy, Debug)]
-struct Suspect {
+struct PendingReason {
     reason: Unannounced,
     since: Time,
 }
@@ -107,12 +110,12 @@ impl Monitor {
     pub(super) fn plan(&mut self, cache: &Cache, now: Now) -> Plan {
         let mut plan = Plan::default();
         let view = View::new(cache);
-        let previous = std::mem::take(&mut self.suspects);
+        let previous = std::mem::take(&mut self.pending_reasons);
         self.attempts
             .retain(|_, attempt| now.time < attempt.retry_at + MAX_BACKOFF);
         // The speakers have made progress if a claim that was waiting for them now has an owner or a cause.
-        for (address, suspect) in &previous {
-            if suspect.reason == Unannounced::NoSpeaker && view.is_reported(*address) {
+        for (address, pending) in &previous {
+            if pending.reason == Unannounced::NoSpeaker && view.is_reported(*address) {
                 self.speaker_progress_at = now.time;
             }
         }
@@ -131,14 +134,14 @@ impl Monitor {
             if wanted != stored
                 && let Some(reason) = wanted
             {
-                let suspect = match previous.get(&claim.spec.address) {
+                let pending = match previous.get(&claim.spec.address) {
                     Some(known) if known.reason == reason => *known,
-                    _ => Suspect {
+                    _ => PendingReason {
                         reason,
                         since: now.time,
                     },
                 };
-                wanted = self.after_timeout(claim.spec.address, suspect, now.time);
+                wanted = self.after_timeout(claim.spec.address, pending, now.time);
             }
             // An address that fails on layer 2 may still be served by BGP. Its Services are then not affected.
             if let Some(reason) = wanted
@@ -171,13 +174,13 @@ impl Monitor {
         plan
     }
 
-    /// Records a suspect, and returns its reason once the timeout has passed.
-    fn after_timeout(&mut self, address: IpAddr, suspect: Suspect, now: Time) -> Option<Unannounced> {
+    /// Records a pending reason, and returns it once the timeout has passed.
+    fn after_timeout(&mut self, address: IpAddr, pending: PendingReason, now: Time) -> Option<Unannounced> {
         if self.timeout.is_zero() {
             return None;
         }
-        self.suspects.insert(address, suspect);
-        let Suspect { reason, since } = suspect;
+        self.pending_reasons.insert(address, pending);
+        let PendingReason { reason, since } = pending;
         let due = match reason {
             // Speakers probe each new address for conflicts at a limited rate, so many new claims form a queue. Each
             // claim that they finish shows that they are running, and restarts the timeout of the others.

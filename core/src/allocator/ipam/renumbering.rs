@@ -1,7 +1,7 @@
 //! Explains why a Service's addresses change.
 //!
-//! A claim lists a Service until the address has left its status, so the cause can be derived from the
-//! current allocation state just before the new status is written.
+//! The cause is not stored. It is derived just before the Service's new status is written. At that time the old address
+//! is still in the status, and its claim still lists the Service.
 //!
 //! For example, after a user shrinks a pool, the `Renumbered` condition says "Changed from 192.0.2.20 to
 //! 192.0.2.10: no pool contains 192.0.2.20."

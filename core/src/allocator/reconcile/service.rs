@@ -1,7 +1,8 @@
 //! Reconciles the status, annotation and finalizer of Services.
 //!
-//! FerroLB's condition and annotation identify a Service that needs cleanup. A *departed* Service is one that has
-//! left the watch or now has another class, so that only a direct read can tell its state.
+//! When a Service stops being ours, as by changing to type ClusterIP, it needs *cleanup*: FerroLB's condition and
+//! annotation must be removed. The watch reports that change of type as a deletion, so only a direct read can tell the
+//! Service's state. A Service that has left the watch or now has another class is called *departed*.
 //!
 //! A patch that timed out, or one from a previous leader, may still arrive at the API server. To *fence* it is to
 //! write the Service again, so that the delayed patch fails its version check.
@@ -55,8 +56,8 @@ pub(crate) struct ServiceReconciler {
 pub(crate) struct Written {
     /// The fields that another client changed after our patch, if the watch delivered that change before the response.
     overwritten: Fields,
-    /// If another client has changed the condition since our patch, the condition that we wrote, so that
-    /// repairing it publishes no second Event. `Some(None)` means that we removed the condition.
+    /// The condition that we wrote. It is set only if another client has changed the condition since. Restoring ours
+    /// then publishes no second Event. `Some(None)` means that we removed the condition.
     reported: Option<Option<Box<Condition>>>,
 }
 
@@ -319,8 +320,8 @@ impl ReleaseGate for ServiceReconciler {
         }
     }
 
-    /// Whether the Service needs no more cleanup. Until then the claim must name it, so that a new leader finds
-    /// it.
+    /// Whether the Service needs no more cleanup. Until then, the claim must keep the Service's name. A new leader may
+    /// not see the Service in its watch, and then finds it through the claim.
     fn may_end_release(&mut self, cx: &mut Context<'_>, key: &ServiceKey, address: IpAddr) -> bool {
         match cx.ipam.services().get(key).zip(self.progress.get(key)) {
             Some((entry, progress)) if entry.service.request.eligibility != Eligibility::ForeignClass => {

@@ -46,7 +46,8 @@ pub(crate) struct Handovers {
     queued: BTreeSet<IpAddr>,
     /// The VIPs with a pending offer.
     offered: BTreeSet<IpAddr>,
-    /// This node accepts the offer of a requested move even if it does not know the user's request itself.
+    /// A target normally accepts a move that the user requested only once it has seen the request itself. If this is
+    /// set, the owner's offer is enough.
     trusts_requests: bool,
 }
 
@@ -55,8 +56,8 @@ pub(crate) struct Handovers {
 pub(crate) enum Recovery {
     /// Void a late acceptance with this epoch. If the VIP must still move, the next target is tried.
     Raise(Epoch),
-    /// Release the VIP, because the owner has no interface for it and may be isolated. Raising the epoch would only force
-    /// a successor to raise its own.
+    /// Release the VIP, because the owner has no interface for it and may be isolated. A peer may have taken the VIP
+    /// already. Voiding the offer would only force that peer to raise its epoch too.
     Release(MoveReason),
 }
 
@@ -316,15 +317,16 @@ pub(crate) fn review_offer(
         // is in flight, without holding up the next move.
         None => offer.deadline.min(now + timers.timing().offer),
     };
-    // Wake up at the deadline. An expired offer, which is kept while this node recovers from a stall, is skipped: its
-    // past deadline would fire at once, in an endless loop.
+    // Wake up at the deadline, unless the offer has expired. An expired offer stays pending while this node recovers
+    // from a stall. A timer for its past deadline would fire at once, in an endless loop.
     if !offer.is_expired {
         timers.requeue_at(offer.deadline, vip);
     }
 }
 
-/// The longer timeout of an offer that has no other target to try. A requested node gets 10 s, because it may be busy.
-/// A node with a better pod gets 1 s, because it may not have seen the pod yet. Both nodes must still be candidates.
+/// A longer timeout for an offer whose purpose is to reach this particular target. A node that the user requested gets
+/// 10 s, because it may be busy. A node with a better pod gets 1 s, because it may not have seen the pod yet. `None`
+/// unless the owner and the target are both still candidates.
 fn extended_timeout(vip: IpAddr, offer: &PendingOffer, candidates: Candidates<'_>) -> Option<Duration> {
     let pod_on = |node| candidates.pods().on(vip, node);
     let timeout = match offer.reason {
@@ -383,7 +385,8 @@ pub(crate) fn note_failure(
     Some(Recovery::Raise(offer.epoch.next()))
 }
 
-/// Delays the next offer to a preferred or requested node, because the pending one is about to be voided.
+/// Delays the next offer to a preferred or requested node. Call it before the pending offer is voided. The reason for
+/// the move remains, so the owner would otherwise repeat the offer at once.
 pub(crate) fn back_off(now: Time, owned: &mut Owned, timing: &Timing) {
     let Handover::Offered(offer) = &owned.handover else {
         return;

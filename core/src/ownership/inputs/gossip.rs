@@ -25,9 +25,11 @@ use crate::reason::MoveReason;
 use crate::time::Time;
 
 impl Ownership {
-    /// Handles a membership event. Duplicates and events about replaced instances have no effect.
+    /// Handles the failure detector's news that a peer is up or down. Duplicates have no effect, nor do events about an
+    /// earlier run of a peer that has restarted.
     ///
-    /// `boot` is the one in the gossip envelope. It does not change when membership renews a SWIM identity.
+    /// `boot` comes from the gossip envelope, and changes only when the peer restarts. The peer's SWIM identity, in
+    /// contrast, can also change within one run.
     pub fn handle_member(&mut self, now: Time, event: &MemberEvent) {
         if self.lifecycle.has_left() {
             return;
@@ -125,21 +127,24 @@ impl Ownership {
         true
     }
 
-    /// Adjusts this node's records if the contact ends a time without peers, in which both sides may have taken the
-    /// same VIPs. This must run before the peer is sent the records, because their epochs decide which side keeps each
-    /// VIP.
+    /// Adjusts this node's records if this is its first contact after a time without peers.
+    ///
+    /// A node that hears no peer takes over their VIPs, although the peers may still be serving them. Once the records
+    /// are exchanged, their epochs decide which side keeps each VIP. This must therefore run before the peer is sent
+    /// the records.
     fn end_isolation(&mut self, now: Time, node: &NodeName, boot: Boot) {
         let contact = Contact::new(node, boot, &self.peers);
         let owned = self.vips.all_owned().iter().copied();
         match self.isolation.note_contact(now, &mut self.timers, contact, owned) {
-            // A node that was cut off publishes weaker records for the VIPs that it took meanwhile, so that their
-            // real owners win. That demotion starts or ends for these VIPs.
+            // A node that was cut off briefly publishes the VIPs that it took at their previous epochs, so that the
+            // owners that kept serving win. That period starts or ends for these VIPs.
             Verdict::Republish(vips) => {
                 for vip in vips {
                     self.transitions().publish_owned(vip);
                 }
             }
-            // Two nodes had lost each other. Each raises its epochs, and the higher epoch keeps the VIP.
+            // In a cluster of two, neither node can tell which was cut off. Each raises its epochs, and by more if it
+            // has better evidence that it should be the owner.
             Verdict::Outbid(bids) => {
                 for (vip, increase) in bids {
                     self.transitions().outbid(vip, increase);
@@ -160,7 +165,8 @@ impl Ownership {
             }
             Some(Liveness::Joined) => {
                 self.connect(now, node);
-                // A rebooted switch may be opening its ports one by one, so wait a little longer for the other peers.
+                // A rebooted switch may be opening its ports one by one. Wait a little longer for the other peers
+                // before taking their VIPs.
                 self.waits.note_peer_joined(now, self.timers.timing());
                 // An owner whose endpoint is terminating stops being a candidate once a live peer has a ready one.
                 self.vips.requeue(self.cluster.vips_with_endpoint_on(node));
@@ -213,8 +219,9 @@ impl Ownership {
         }
         self.replicator
             .receive_ack(now, from, digest.have, &mut self.outbox);
-        // While gossip was blocked, this node may have stopped answering for VIPs that the peer also announced. Gossip
-        // works again, so the records can decide.
+        // Without gossip, two owners of a VIP still see each other's ARP or NDP packets, and one of them stops
+        // answering. If this node did so for this peer, look at those VIPs again: the digest shows that gossip works,
+        // so the records can decide.
         self.vips.requeue(self.planner.yielded_to(from));
     }
 

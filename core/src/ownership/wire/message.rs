@@ -138,7 +138,8 @@ pub struct HighestEpoch {
     pub vip: IpAddr,
     /// The highest epoch that was seen.
     pub epoch: Epoch,
-    /// The claim's last version before an owner saw it deleted; otherwise 0.
+    /// If an owner has seen the claim deleted, the claim's last `resourceVersion`; otherwise 0. It lets a peer
+    /// recognize that its copy of the claim is stale.
     pub gone_version: u64,
 }
 

@@ -1,5 +1,7 @@
-//! The chains for the flows that stay on this node: their translation to a pod, and the samples that the detectors
-//! read.
+//! The nftables chains for flows whose pod is on this node. They translate each flow to a pod, and record how it fares.
+//!
+//! The kernel forwards the packets, so the proxy does not see whether clients get replies. The rules therefore note
+//! some flows in sets, called *samples*. The proxy reads those to find blocked clients and exited pods.
 //!
 //! | Sample | Contents |
 //! |---|---|
@@ -15,9 +17,12 @@
 //! attempt, and adds the client to `Served`. If a firewall drops the SYN, the attempt remains, and the proxy
 //! investigates.
 //!
-//! To *announce* a flow is to tell the peers that it is on this node. `THROTTLE` puts it in `Throttled` for a second.
-//! The *checkers* are the node addresses from which speakers test the VIPs. A *permit* is an expiring set that the
-//! proxy renews; without it, the rules stop steering.
+//! A datagram does not show whether its flow is new, so a peer might give an existing UDP flow another pod. To prevent
+//! that, the rules *announce* the flow: they tell the peers that it is on this node. `THROTTLE` then puts the flow in
+//! the set `Throttled` for a second, which limits the announcements.
+//!
+//! The *checkers* are the node addresses from which speakers test the VIPs. A *permit* is an expiring set element that
+//! the proxy renews; without it, the rules stop steering.
 
 use ferrolb_crds::datapath::Step;
 
@@ -74,7 +79,8 @@ fn known(host: &Host, masquerades: bool) -> Vec<Rule> {
         ],
     ];
     if masquerades {
-        // Until a reply makes the flow established, a forward policy admits only its marked packets.
+        // A firewall may forward only established flows and packets with kube-proxy's mark. The NAT hook marks only a
+        // flow's first packet, so mark the others here until the pod replies.
         rules.push(vec![
             Unreplied,
             In(Set::Masqueraded),
@@ -91,7 +97,8 @@ fn known_datagram() -> Vec<Rule> {
         // Handle each flow only once a second. Otherwise every request and reply would add and delete an element of
         // `Attempts`, and the kernel is slow to free those.
         vec![UDP, In(Set::Throttled), ACCEPT],
-        // Announcing a flow throttles it. DNS flows are not announced, so this rule throttles them.
+        // Sample the flow. The last rule throttles the flows that it announces, but it skips DNS. DNS flows are
+        // therefore throttled here.
         vec![
             UDP,
             In(Set::Hosted),
@@ -100,8 +107,8 @@ fn known_datagram() -> Vec<Rule> {
             In(Set::Dns),
             THROTTLE,
         ],
-        // kube-proxy took this flow for lack of an endpoint. If it were announced, the peers would keep sending it
-        // here.
+        // `Diverted` has the flows that kube-proxy took while no live node had an endpoint. Do not announce them, or
+        // the peers would keep sending them here.
         vec![UDP, In(Set::Diverted), Refresh(Set::Diverted), ACCEPT],
         vec![
             UDP,
@@ -117,7 +124,8 @@ fn known_datagram() -> Vec<Rule> {
 fn translate(host: &Host) -> Vec<Rule> {
     vec![
         accept_without(NEW_PERMIT),
-        // Leave a speaker's address check to kube-proxy.
+        // Leave a speaker's address check to kube-proxy, which masquerades it. Otherwise a pod on that speaker's node
+        // could not answer.
         SKIP_CHECK.into(),
         vec![In(Set::Hosted), Sample, Add(Set::Attempts)],
         vec![In(Set::Masqueraded), SetMark(host.masquerade_mark)],
@@ -136,13 +144,14 @@ fn postrouting() -> Vec<Rule> {
 
 /// Updates the samples for a pod's reply.
 fn reply() -> Vec<Rule> {
-    // Only clients behind a steered interface count, which excludes pods. Each use has its own rate limit.
+    // Builds a rule that adds the client to `Served`, with its own rate limit. The reply must leave by an interface
+    // that has a permit. That excludes clients that are pods.
     let record_served_if =
         |condition: &[_]| [condition, &[Sample, LeavesWith(Permit::New), AddServed]].concat();
     vec![
         vec![Tcp(TcpFlags::Reset), RepliesToFlowIn(Set::Attempts), AddRefusal],
         // `Exits` has the interfaces that lead to clients. A reply that leaves by another, such as a tunnel, may be
-        // lost.
+        // lost. Its flow therefore stays in `Attempts`.
         vec![NotIn(Set::Exits), RETURN],
         // A datagram must answer a recent request, because a pod may keep sending to a client that has vanished.
         record_served_if(&[UDP, RepliesToFlowIn(Set::Attempts)]),

@@ -71,9 +71,9 @@ impl ProxyReport {
         }
     }
 
-    /// Whether the proxy steers the SYNs of the address check, as releases from before that check do. No SYNs may
-    /// be sent then: a pod on the checking node cannot answer a steered SYN, and the proxies would conclude that
-    /// the path is blocked.
+    /// Whether the proxy is an older release that steers the address check's SYNs instead of leaving them to
+    /// kube-proxy. The check must then send no SYNs. A pod on the checking node cannot answer a steered SYN, and the
+    /// proxies would conclude that the path is blocked.
     pub(super) const fn steers_checks(&self) -> bool {
         self.steers_checks
     }
@@ -114,9 +114,9 @@ fn steered_services(lease: &Lease) -> Protection {
             continue;
         };
         let details = details.family(family);
-        // A Service can fall back in two ways. `fallbacks` lists those that the proxy does not steer at all, of
-        // which one without endpoints has no connections to lose. `step_down` tells how far a blocked path has made
-        // a Service fall back, and every step before `KubeProxy` still steers.
+        // A Service can fall back in two ways. First, `fallbacks` lists the Services that the proxy does not steer at
+        // all. One without endpoints still counts as steered, because it has no connections to lose. Second, a blocked
+        // path makes a Service step down to masquerading, which still steers, or to kube-proxy.
         let is_steered = |service: &str| {
             matches!(fallbacks.get(service), None | Some(Fallback::NoEndpoints))
                 && details

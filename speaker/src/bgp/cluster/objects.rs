@@ -67,8 +67,8 @@ impl Objects {
             () = changed(self.advertisements.as_mut()) => {}
             () = changed(self.secret.as_mut()) => {}
         }
-        // Even a node that no peer selects needs the advertisements, because all nodes must agree on which VIPs
-        // have an election.
+        // Even a node that no peer selects needs the advertisements. The speakers elect no owner for a VIP that only
+        // BGP advertises, and all must agree on which VIPs those are.
         let peers = self.peers.as_ref().and_then(Watched::valid);
         if peers.is_none_or(BTreeMap::is_empty) {
             self.advertisements = None;

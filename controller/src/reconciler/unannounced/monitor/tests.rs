@@ -133,7 +133,7 @@ fn allocation_and_failover_cost_no_write_and_leave_no_state() {
         cluster.set_claim(VIP, status);
         assert_eq!(cluster.run(10), NOTHING);
     }
-    assert!(cluster.monitor.suspects.is_empty());
+    assert!(cluster.monitor.pending_reasons.is_empty());
 }
 
 #[test]

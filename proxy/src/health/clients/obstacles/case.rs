@@ -1,9 +1,12 @@
-//! A *case*: the investigation of whether one client of one frontend is blocked on this node.
+//! A *case*: the investigation of whether a firewall or route keeps one client from this node's pods, for one port of a
+//! VIP.
 //!
-//! A case begins as a *suspicion*, when a flow of the client gets no reply. Trials, which are probes with the client's
-//! address, then try the local endpoints in turn. If none fails, the client is *cleared*. If four trials in a row fail
-//! in the same way, the case has a *verdict*, and the client falls back. The verdict is rechecked at intervals until
-//! the trials pass or the client goes idle.
+//! A case opens when a flow of the client gets no reply. That is only a *suspicion*, because a port scan looks the
+//! same. The proxy then runs *trials*: probes with the client's address, to one local endpoint after another. If none
+//! fails, the client is *cleared*.
+//!
+//! If four trials in a row fail in the same way, the case has a *verdict*, and the client falls back to masquerading or
+//! kube-proxy. Further trials recheck the verdict until they pass or the client goes idle.
 //!
 //! For example, with two local pods, the first trial passes, so the second tries the other pod. That trial fails, and
 //! so do three more of the same pod, which makes the verdict. [`Evidence`] does the counting.
@@ -19,10 +22,11 @@ use crate::backend::probe::Results;
 use crate::health::clients::trial::{Progress, Trial};
 use crate::health::evidence::{Evidence, Outcome, Scope};
 
-/// How long a case without a verdict is kept. A cleared client cannot be suspected again until then.
+/// How long a case without a verdict is kept. A cleared client gets no new case until then.
 const SUSPICION_LIFETIME: Duration = Duration::from_secs(10);
 
-/// The time without traffic after which a client is no longer imitated, and its verdict may be evicted.
+/// The time without traffic after which a client's trials stop. Its verdict may then be evicted to make room for
+/// another client's.
 const IDLE_AFTER: Duration = Duration::from_secs(60);
 
 /// The time without traffic after which a client's verdict ends. It is long, because finding the obstacle again would
@@ -114,8 +118,8 @@ impl Case {
 
     /// Records that the real client has had traffic.
     pub(super) fn note_active(&mut self, now: Duration) {
-        // Restart the verdict's lifetime. No trial has confirmed it while the client was idle, so it would otherwise
-        // expire at once.
+        // A verdict expires 30 s after a trial last confirmed it, and an idle client gets no trials. Restart that time,
+        // or the verdict would expire as soon as the client returns.
         if self.is_idle()
             && let Some(fault) = self.verdict()
         {
