@@ -2,15 +2,19 @@
 //! serves, and does not wait for nodes that are down.
 //!
 //! A new pod cannot bind its ports until the old one exits, and Kubernetes deletes the old one only once the new one
-//! is ready. The new pod therefore waits in [`standby`], where it counts as ready. Kubernetes then goes on to the next
-//! node before this pod has shown that it works, so an init container, [`await_turn`], paces the rollout instead.
+//! is ready. To break that deadlock, the new pod passes its readiness probe while it waits in [`standby`]. The probe
+//! goes to the *admin port* on the host network, where the old pod still answers it. When that port closes, the
+//! waiting pod knows that the old one has exited.
 //!
-//! For example, n1's new pod enters standby, and Kubernetes deletes n1's old pod and creates a new one on n2. The init
-//! container on n2 waits until n1's new pod has replaced the old one and stayed ready. If that pod fails, n2 keeps
-//! its old pod.
+//! Kubernetes thus goes on to the next node before the new pod has shown that it works, and a broken release would
+//! reach every node. An init container, [`await_turn`], prevents that. It holds each new pod back until the pods
+//! before it in the rollout work.
 //!
-//! A pod's *turn* is the moment from which it may replace the old pod. The *admin port* serves a pod's readiness
-//! probe. Both pods are on the host network, so a listener on that port shows that the old pod still runs.
+//! For example:
+//!
+//! 1. n1's new pod waits, and counts as ready. Kubernetes deletes n1's old pod, and creates a new one on n2.
+//! 2. The init container on n2 waits until n1's new pod has replaced the old one and stayed ready.
+//! 3. If n1's new pod fails instead, it is an *obstacle*, and n2 keeps its old pod.
 
 mod turn;
 
@@ -102,8 +106,8 @@ pub async fn await_turn(arguments: impl Iterator<Item = OsString>) -> Result<()>
     Ok(())
 }
 
-/// Waits until this pod's turn has come, or no old pod listens on this node. Returns the old pod's admin port, if
-/// there is one.
+/// Waits until this pod may replace the old one, or no old pod listens on this node. Returns the old pod's admin
+/// port, if there is one.
 async fn poll_until_turn(client: &Client, args: &Args) -> Option<u16> {
     let mut turn = Turn::default();
     let mut old_port = None;
@@ -156,7 +160,7 @@ async fn decide(client: &Client, pods: &Pods, turn: &mut Turn) -> Result<Decisio
         return Ok(Decision::Proceed);
     }
     let obstacle = find_obstacle(client, pods).await?;
-    // The turn comes once there has been no obstacle for a while. The first updated pod skips that wait.
+    // Proceed once there has been no obstacle for a while. The first updated pod skips that wait.
     if turn.has_come(Instant::now(), pods, obstacle.is_some()) {
         return Ok(Decision::Proceed);
     }
@@ -221,9 +225,9 @@ pub async fn standby(admin_bind: SocketAddr) -> Result<bool> {
             () = shutdown.requested() => return Ok(false),
         }
     }
-    // If this container restarts, it reads the file again and waits for any listener on that port. If the update
-    // changed the admin port, that listener could be an unrelated program, so remove the file. If the port is the
-    // same, the listener is another pod of this DaemonSet, and waiting for it is right.
+    // The file survives a restart of this container, which would then wait for the old port again. If the update
+    // changed the admin port, an unrelated program may have the old one by then, so remove the file. Otherwise keep
+    // it, because a listener on that port is another pod of this DaemonSet.
     if port != admin_bind.port()
         && let Err(error) = fs::remove_file(path)
     {

@@ -1,5 +1,8 @@
-//! The API thread: turns watches into cluster state, reports into claim status, and observations into
-//! the NodeState.
+//! The API thread, which connects the speaker to the API server.
+//!
+//! The *protocol thread* runs gossip and the election. This thread supplies it with the cluster state, and writes its
+//! two kinds of output. A *report* is the status that a claim should have. *Observations* describe this node's peers,
+//! links and faults, and go into the NodeState object.
 //!
 //! ```text
 //!  claims, pools, nodes (, endpoints) --> ApiIndex --> ApiState (mailbox) --> protocol thread
@@ -13,8 +16,7 @@
 //!
 //! During an API server outage the thread only marks the state as outdated. Announcements are unaffected.
 //!
-//! The protocol thread runs gossip and the election. Its *reports* are the status that each claim should have, and
-//! its *observations* describe this node's peers, links and faults, which the NodeState object shows.
+//! A report about a VIP without an owner has a *diagnosis*: the `Announced` condition that gives the reason.
 //!
 //! For example, the controller creates a claim. The watch event updates the index, and the next snapshot takes the
 //! VIP to the election. If this node wins, a report comes back, and the writer sets the owner in the claim's
@@ -75,7 +77,7 @@ const EVENT_QUEUE_LENGTH: usize = 256;
 /// Minimum time between snapshots. An isolated change is published immediately.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Snapshots are at least this many times their build time apart. Each is rebuilt from all objects, which is slow
+/// Limits the building of snapshots to a tenth of the thread's time. Each is rebuilt from all objects, which is slow
 /// with 10,000.
 const PUBLISH_SHARE: u32 = 10;
 
@@ -225,8 +227,8 @@ impl ApiLoop {
                 Some(event) = self.events.recv() => self.handle_event(event),
                 () = self.bgp.changed() => self.publish_soon(),
                 mut reports = self.ports.reports.take() => {
-                    // The election knows nothing of BGP. Drop its reports about BGP next hops, which have no claim,
-                    // and adjust its diagnoses of the VIPs that also use BGP.
+                    // The election treats floating next hops (see `publish`) as VIPs. They have no claim, so drop
+                    // their reports. Its diagnoses cover only layer 2, so adjust them for VIPs that also use BGP.
                     self.bgp.filter_reports(&mut reports);
                     self.writer.report(reports);
                 }
@@ -331,8 +333,9 @@ impl ApiLoop {
         let began = Instant::now();
         let mut cluster = self.index.cluster_state();
         cluster.is_proxy_unhealthy = self.cannot_forward;
-        // Besides updating the sessions, this adapts `cluster` for the election: it removes the BGP-only VIPs, and
-        // adds the floating next hops, which need an owner as a VIP does.
+        // This updates the sessions, and adapts `cluster` for the election. It removes the BGP-only VIPs, which need
+        // no owner. It adds the *floating next hops*: spare addresses that routes use in place of a node's own. Each
+        // needs an owner that answers the router's ARP or NDP requests.
         self.bgp.apply(&mut cluster, self.index.pools());
         let mut pods = self.index.pods(&cluster);
         if self.node_state.checks_addresses() {
@@ -368,10 +371,11 @@ impl ApiLoop {
         }
         // Retry the BGP thread if it failed to start.
         self.bgp.tick();
-        // A diagnosis says why a VIP has no layer 2 owner. Rewrite those that BGP's state has changed since.
+        // A diagnosis covers both layer 2 and BGP, but the election does not notice changes in BGP. Rewrite the
+        // diagnoses that such changes have outdated.
         self.writer.report(self.bgp.revised_diagnoses());
-        // Update the claims' conditions about BGP. The callback lists the ownerless claims that already have a
-        // speaker's condition, which may be outdated.
+        // Write why VIPs have no BGP route. A condition from earlier may no longer apply, so the callback lists the
+        // ownerless claims on which a speaker has written one.
         let conditions = self
             .bgp
             .conditions(|is_wanted| self.index.with_speaker_conditions(is_wanted));

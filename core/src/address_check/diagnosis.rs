@@ -1,10 +1,13 @@
 //! What a failed check means for its address, and how the controller's Events and the plugin describe it.
+//!
+//! In the address check, speakers test each other's VIPs with ARP, NDP and TCP SYNs. A check goes *through* the node
+//! that receives those packets.
 
 use std::net::IpAddr;
 
 use crate::reason::Reason;
 
-/// Whether an address stays away from a node through which its check fails for this reason.
+/// Whether the election avoids a node as the address's owner after the check through it has failed for this reason.
 pub const fn avoids_node(reason: Reason) -> bool {
     matches!(reason, Reason::Unanswered | Reason::NotForwarded)
 }

@@ -28,7 +28,7 @@ impl Allocator {
         if self.ipam.is_synced() {
             return;
         }
-        // Look for Services that changed their type while no leader ran.
+        // A Service that stopped being a LoadBalancer while no leader ran may still need cleanup. Look for those.
         self.queue.push(Task::CleanupSweep);
         // Claims may name pools that no longer exist. Each such pool has until `end` to be recreated.
         for (pool, end) in self.ipam.sync(now) {
@@ -94,7 +94,8 @@ impl Allocator {
         let before = self.claim_version(address).cloned();
         self.apply_claim(claim);
         if self.claim_version(address) != before.as_ref() {
-            // The claim must not be released until the watch has delivered this version too.
+            // The watch lags, so this replica may be a deposed leader with an outdated view of the Services. It must
+            // not release the address until the watch has delivered this version too.
             self.claims.await_watch(address);
         }
     }
@@ -154,8 +155,9 @@ impl Allocator {
         let affected = self.ipam.set_claim(address, claim.as_ref());
         self.enqueue_changes();
         self.claims.observe(address, before, self.ipam.table());
-        // A Service that was removed from the claim may also be missing from the watch, and would then be
-        // forgotten. `track_if_departed` queues a read of such a Service, to find out whether it needs cleanup.
+        // A Service that is deleted or changes its type leaves the watch. Its entry in the claim may then be the last
+        // trace of it. When that entry goes, `track_if_departed` queues a read of the Service, to find out whether it
+        // needs cleanup.
         for holder in before.into_iter().flat_map(|claim| &claim.spec.holders) {
             if after.is_none_or(|claim| !claim.names(&holder.service)) {
                 self.services
@@ -191,8 +193,9 @@ impl Allocator {
                     self.services.desired_changed(&key);
                     self.queue.push(Task::Service(key));
                 }
-                // Time limits for a Service that waits for its pool to be restored, or for the Services that share
-                // its address to get the same edit.
+                // These two start a time limit. In the first, a Service waits for its pool to be restored. In the
+                // second, an edit has made it incompatible with the Services that share its address, and it waits for
+                // them to get the same edit.
                 Change::AwaitsPool(key) => self.queue.push(Task::RestoreTimeout(key)),
                 Change::AwaitsSharers(key, end) => {
                     self.queue.schedule(Task::SharingConflictTimeout(key), end);

@@ -33,7 +33,8 @@ use crate::reason::{Unannounced, Withheld};
 /// The local preference of an advertisement that sets none.
 const DEFAULT_LOCAL_PREFERENCE: u32 = 100;
 
-/// The running speakers, including the local one, and whether each node's service proxy is healthy.
+/// The running speakers, including the local one. The value tells whether the node's *service proxy* is healthy:
+/// kube-proxy, or whatever else forwards a VIP's traffic to pods.
 pub type Speakers = BTreeMap<NodeName, bool>;
 
 /// The next hop and metric for each IP family that has a next hop.
@@ -161,8 +162,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Sets the speakers that can stand in for an excluded or drained node, which advertises a VIP only if none of
-    /// them can. The default is the running speakers.
+    /// Sets the speakers that count as available to replace an excluded or drained node. Such a node advertises a VIP
+    /// only if no substitute can. The default is the running speakers.
     #[must_use]
     pub fn with_substitutes(self, substitutes: &'a Speakers) -> Self {
         Self { substitutes, ..self }
@@ -224,8 +225,10 @@ impl<'a> Planner<'a> {
 
     /// Why no running speaker advertises an address.
     ///
-    /// `None` also if its Services have no endpoints, or if no running speaker is selected. The controller reports the
-    /// latter, because there is no session then.
+    /// Returns `None` if a speaker advertises it, and also in these cases:
+    ///
+    /// - Its Services have no endpoints.
+    /// - The node selectors match no running speaker. There is no session then, which the controller reports itself.
     pub fn unannounced(&self, address: IpAddr) -> Option<Unannounced> {
         let vip = self.vip(address).ok()?;
         let reason = self.why_all_withhold(vip)?;
@@ -254,8 +257,9 @@ impl<'a> Planner<'a> {
             // If all speakers in fact withhold the VIP, report their reason instead.
             return self.why_all_withhold(vip).unwrap_or(layer2);
         }
-        // `layer2` would imply that BGP fails too, so replace it if any node advertises the VIP. Such a node is eligible
-        // and has a speaker, so it is either not selected for layer 2 or lacks an interface.
+        // From `layer2`, the controller would conclude that there are no routes. If a node does advertise the VIP,
+        // report instead why that node cannot own it on layer 2. It is eligible and has a speaker, so only the pool's
+        // node selectors or a missing interface can be the cause.
         let rules = EligibilityRules::new(self.cluster, |node| self.speakers.contains_key(node));
         // The nodes' links are unknown here. They are not needed, because the selectors are checked first.
         let no_links = Links {
@@ -374,8 +378,8 @@ impl<'a> Planner<'a> {
     /// Checks the node selectors, and the eligibility rules that BGP shares with layer 2.
     fn check_eligible(&self, vip: Vip<'_>, node: &NodeName) -> Result<(), Withheld> {
         let is_selected = |node: &NodeInfo| vip.exports().any(|export| export.selects(node));
-        // A node with a terminating endpoint stays eligible until a live node has a ready one. Only selected nodes
-        // count as live, because the others would not advertise a replacement route.
+        // With policy Local, a node whose pod is terminating keeps its route until a *live* node has a ready pod.
+        // That node must be able to replace the route, so it needs a speaker and must match the selectors.
         let is_live = |node: &NodeName| {
             self.speakers.contains_key(node) && self.cluster.nodes.get(node).is_some_and(is_selected)
         };

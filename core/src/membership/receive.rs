@@ -61,7 +61,10 @@ impl Membership {
         result.map_err(|_| Rejected::Malformed)
     }
 
-    /// Tells an authenticated sender with the boot ID `stale` that the later boot `known` has replaced it.
+    /// Tells a sender that its boot ID, `stale`, is below the ID `known` that its node has used before.
+    ///
+    /// A boot ID is the speaker's start time, and peers reject IDs below the highest that they know. A speaker that
+    /// starts after its clock was set back is therefore rejected, and must learn which ID to exceed.
     fn reply_superseded(&mut self, to: Peer, sender: SenderId, stale: Boot, known: Boot, now: Time) {
         // All stale boots of a speaker share the rate limit of its latest boot.
         if self.reply_limiter.may_answer(sender, known, now) {
@@ -93,8 +96,9 @@ impl Membership {
                 self.opener.prove(sender, boot, opened.counter, now);
                 Ok(Handshake::Complete)
             }
-            // The sender knows a later boot of this node, and will therefore never complete a handshake with this
-            // one. The packet itself echoes this speaker's boot ID instead, and `dispatch` checks that.
+            // The sender rejects this speaker's boot ID as too low (see `reply_superseded`), so no handshake can
+            // succeed. None is needed: the packet echoes that ID, which rules out a replay. `dispatch` checks the
+            // echo.
             Packet::Superseded { .. } => Ok(Handshake::Pending),
             _ => {
                 if self.reply_limiter.may_answer(sender, boot, now) {
@@ -198,8 +202,8 @@ impl Membership {
     fn record_transport(&mut self, packet: &Packet<'_>, sender: SenderId, from: Peer, now: Time) {
         let may_be_broadcast = matches!(packet, Packet::Hello(_) | Packet::Ask(_));
         let feedback = match self.ethernet.note_heard(sender, from, may_be_broadcast, now) {
-            // The sender's Ethernet frames arrive, but its UDP does not. Probe it over Ethernet, which it takes as
-            // a request to keep sending frames: see `requests_frames` below.
+            // The sender's Ethernet frames arrive, but its UDP does not, so it must keep sending frames. An `Ask`
+            // that arrives over Ethernet doubles as that request: see `requests_frames` below.
             Some(Feedback::SendFrames) => self
                 .opener
                 .latest(sender)

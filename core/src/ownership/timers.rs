@@ -32,7 +32,7 @@ timers! {
     SilentPeer,
     /// A deadline of one VIP has passed.
     Vip,
-    /// A deleted pool's advertisements expire, or the proxy has had time to learn a new endpoint.
+    /// A deleted pool's advertisements expire, or kube-proxy has had time to learn a new endpoint.
     Grace,
     /// A Node's readiness becomes stable.
     Readiness,
@@ -42,7 +42,7 @@ timers! {
     Digest,
     /// Retransmit the offers with which this node hands VIPs over.
     Offers,
-    /// Tell owners about higher epochs.
+    /// Tell a VIP's owner that this node knows a higher epoch than the one in the owner's record.
     HigherEpochs,
     /// Drop expired state.
     Purge,
@@ -50,7 +50,7 @@ timers! {
     Demand,
     /// Request digests, and retransmit records.
     Replication,
-    /// Request highest epochs again.
+    /// Repeat the request for the highest epoch that a peer knows of each VIP.
     EpochDownload,
     /// Request cluster state from a peer.
     StateTransfer,

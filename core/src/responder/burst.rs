@@ -6,7 +6,8 @@
 //! VIPs move at once, each gets its first frame before any gets its second, starting with those that have
 //! clients.
 //!
-//! Replies are never delayed. They count against the rate limit of non-urgent frames.
+//! Replies to clients' requests bypass this queue. They do use up the rate limit, and so can delay queued frames.
+//! They never delay *urgent* frames, which correct wrong cache entries after a move or a conflict.
 //!
 //! For example, a node takes over 100 IPv4 VIPs at the default limit of 50 frames per second. It sends 50 gratuitous
 //! requests at once and 50 a second later. The gratuitous replies and the repeats follow.

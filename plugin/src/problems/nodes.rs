@@ -117,9 +117,10 @@ fn not_ready(snapshot: &Snapshot, node: &str) -> Option<Finding> {
     Some(Finding::new(Reason::NodeNotReady, format!("Node {node}"), message).with_fix(fix))
 }
 
-/// Reports an overdue kubelet Lease, which is the first sign that a node was shut down. Its speaker's exit looks
-/// like a restart to the peers, so they report it missing only after a minute. This is only a warning, because a
-/// node can also serve without its kubelet.
+/// Reports an overdue kubelet Lease, which is the first sign that a node was shut down. Gossip shows that later: the
+/// peers take a speaker's exit for a restart, and list it as missing only after a minute.
+///
+/// This is only a warning, because a node can also serve without its kubelet.
 fn silent_kubelet(snapshot: &Snapshot, node: &str) -> Option<Finding> {
     let seconds = snapshot.health.silent_kubelets.get(node)?.as_secs();
     let message =

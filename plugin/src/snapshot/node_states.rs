@@ -134,8 +134,8 @@ fn silent(snapshot: &Snapshot, reports: &BTreeMap<String, NodeReport>) -> BTreeM
         let is_outdated = report.gossip.heard.iter().any(|peer| reporters.contains(peer));
         is_outdated || is_isolated(node, report, reports) || is_unplugged(snapshot, node, report)
     });
-    // A remaining node is cleared if a peer hears it, unless that peer is itself suspected and its report may be
-    // stale.
+    // The nodes still in `missed_by` are suspects. A suspect is not silent if a peer hears it. Other suspects do not
+    // count as such peers, because their NodeStates may be stale.
     let is_heard = |node: &String| {
         let mut peers = heard_by.get(node).into_iter().flatten();
         peers.any(|peer| !missed_by.contains_key(*peer))

@@ -3,9 +3,14 @@
 //! The *primary* interface has the node's address, and carries the traffic between nodes. *Secondary* interfaces are
 //! others on which traffic for a VIP can arrive. If there is no usable host, the datapath is *off* for this IP family.
 //!
-//! For example, a node has its address on `eth0`, a VLAN `eth0.20` whose subnet contains a VIP, and `wlan0`. `eth0` is
-//! primary, and `eth0.20` secondary. `wlan0` is not steered, but like the others it is an *exit*: an interface by which
-//! a reply can reach a client. The *members* are all Nodes, with the details from their proxies' Leases.
+//! An *exit* is an interface by which a reply can reach a client. The proxy tests the way to its pods with probes
+//! that imitate clients. If the reply to one leaves by any other interface, such as a tunnel, that client falls back.
+//!
+//! For example, a node has its address on `eth0`, a VLAN `eth0.20` whose subnet contains a VIP, and `wlan0`. `eth0`
+//! is primary, `eth0.20` is secondary, and `wlan0` is not steered. All three are exits.
+//!
+//! Each proxy publishes details of its node, such as its addresses, in a Lease that all proxies watch. A *member* is
+//! a Node together with those details.
 
 use std::mem;
 use std::net::IpAddr;
@@ -76,12 +81,13 @@ impl LocalNode {
         }
     }
 
-    /// Whether stalled handshakes suggest that replies by the default route do not reach the clients.
+    /// Whether the default route seems to lose replies: clients do not finish the TCP handshakes whose SYN-ACKs take
+    /// it.
     pub(super) fn doubts_default_route(&self) -> bool {
         self.is_on && self.default_route.is_in_doubt()
     }
 
-    /// Records how the clients' handshakes fare. The host reflects that after the next [`Self::update`].
+    /// Records whether clients' TCP handshakes finish or stall. The next [`Self::update`] adjusts the exits.
     pub(super) fn observe(&mut self, handshakes: Handshakes) {
         self.default_route.observe(handshakes);
     }
@@ -101,9 +107,9 @@ impl LocalNode {
         let has_vip = |matches: &dyn Fn(IpAddr) -> bool| cluster.vips(family).any(matches);
         let members = cluster.members(family);
         let own = members.iter().find(|member| member.name == config.node);
-        // Choose the address that this node should use. If it differs from the Node's, publish it as the
-        // substitute. `build_host` goes on using the address in `members` until the Lease has come back through the
-        // watch.
+        // The Node object may list an address that this node no longer has. Choose another in that case, to be
+        // published in the Lease. It takes effect in a later update: `build_host` reads the address from `members`,
+        // which changes only when the watch delivers that Lease.
         let listed = cluster.listed_address(&config.node, family);
         let last_link = self.host.as_ref().map(|host| host.primary.index);
         let in_use = own.map(|own| own.address);
@@ -141,8 +147,8 @@ fn build_host(
 ) -> Result<Host, Fallback> {
     let own = members.iter().find(|member| member.name == config.node);
     let own = own.ok_or(Fallback::NoNodeAddress)?;
-    // An eBPF datapath may take packets before netfilter. Only a peer's probes can rule that out, and a single
-    // node has no peer.
+    // An eBPF program, such as Cilium's, may take packets before they reach the rules. Probes between the nodes
+    // normally show whether it does. A single node cannot test that, so it assumes the worst.
     if let Some(name) = &network.ebpf_interface
         && members.len() == 1
     {

@@ -1,11 +1,16 @@
 //! Finds each Service port's *tracking nodes*: the nodes that may have conntrack entries of its flows.
 //!
-//! The packet of an unknown flow visits only these nodes, which keeps searches short in a large cluster. A node is a
-//! tracking node while it has an endpoint, owns a VIP that kube-proxy serves, or lists the port in its Lease as
-//! *retained*, which means that it still has flows without an endpoint.
+//! A packet must reach the node that has its flow's conntrack entry. After a VIP moves, the new owner may not know
+//! that node. The rules then *search*: they pass the packet from node to node until one knows the flow. A search
+//! visits only the tracking nodes, which keeps it short in a large cluster. A node is one in any of these cases:
 //!
-//! Two more lists follow from that: the peers that get liveness probes, and each port's *audience*, the peers that get
-//! this node's *notices* about where flows are.
+//! - It has an endpoint of the port.
+//! - It owns the VIP, and its kube-proxy serves the port.
+//! - It has no endpoint, but still has flows. Its proxy then lists the port as *retained* in its Lease.
+//!
+//! A node also tells peers which flows it has, by sending them *notices*: copies of the flows' packets. The peers
+//! that get a port's notices are its *audience*. This module derives the audiences, and chooses the peers that get
+//! liveness probes.
 //!
 //! For example, a TCP Service's pod moves from n2 to n3. n3 is [`Stage::New`] for 500 ms, and then `Current`. n2 is
 //! `Former` for 10 s. After that, it remains a tracking node only while its Lease lists the port as retained.
@@ -22,7 +27,8 @@ use crate::health::partition::Partition;
 use crate::steering::peers::{PeerState, Peers};
 use crate::steering::{Frontend, Protocol, ServicePort};
 
-/// How long a new tracking node waits for new flows, so that the other nodes can learn of it and send it their notices.
+/// How long a new tracking node gets no new flows. The peers' notices must reach it first, or it would mistake their
+/// existing UDP flows for new ones.
 const WARM_UP: Duration = Duration::from_millis(500);
 
 /// How long a node stays a tracking node after losing its endpoints, so that it can list the port as retained.
@@ -34,8 +40,8 @@ pub(super) struct TrackingNodes {
     ports: BTreeMap<Frontend, Vec<(IpAddr, Stage)>>,
     /// The tracking nodes and audiences of all ports.
     involved: BTreeSet<IpAddr>,
-    /// Pairs of a port and a peer that has not been `Up` since the port appeared. That peer's proxy may not have added
-    /// the port to its rules. A notice looks like a client's packet, so those rules would let it through to a pod.
+    /// The peers that must get no notices for a port, because they have not been `Up` since the port appeared. Their
+    /// rules may lack the port. Such rules would mistake a notice for a client's packet, and let it through to a pod.
     unaware: BTreeSet<(Frontend, IpAddr)>,
     /// False until the first update, whose ports are new only to this process.
     has_run: bool,
@@ -74,7 +80,8 @@ impl TrackingNodes {
             hosting.contains(member.name) || may_retain(member) || self.involved.contains(&member.address)
         });
         let mut probed = BTreeSet::from_iter(needed.map(|member| member.address));
-        // Two neighbors show whether this node's own link works, and steer for it while its proxy is down.
+        // Always probe two more peers. Their answers show that this node's own link works. If this proxy stops, its
+        // rules also pass clients' packets to them.
         probed.extend(ring_neighbors(own, others.clone().map(|member| member.address)));
         // Those two may have no proxy, so also probe the nearest nodes that have a Lease.
         let with_lease = others.filter(|member| member.details.is_some());
@@ -113,7 +120,8 @@ impl TrackingNodes {
             // The nodes that are filtered out below are still probed, so that their recovery is noticed.
             self.involved.extend(nodes.iter().chain(&audience));
 
-            // Skip the nodes that a firewall separates from this one, unless this port's packets may pass anyway.
+            // A firewall between the nodes would drop a search, so leave out the nodes behind one. `searches_blocked`
+            // marks the ports whose searches try those nodes anyway.
             let searches_firewalled_nodes = port.searches_blocked;
             if !searches_firewalled_nodes {
                 nodes.retain(|node| !partition.blocked.contains_key(node));
@@ -196,8 +204,10 @@ fn owner_with_kube_proxy_flows(port: &ServicePort) -> Option<IpAddr> {
 
 /// The peers that need this node's notices for a port: the other tracking nodes, and the VIP's owner.
 fn audience(own: IpAddr, port: &ServicePort, tracking_nodes: &BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
-    // `client_steps` lists single clients that have fallen back, as to kube-proxy. The pods' nodes may no longer see
-    // such a client, so even a node without flows sends them notices to show that it is still active.
+    // Normally only a tracking node has flows to tell of. The exception is a port with single clients that have
+    // fallen back (`client_steps`). A pod's node ends such a fallback when the client seems to have left, and it may
+    // not see a client that kube-proxy serves. The node where the client's packets arrive therefore sends notices to
+    // show that the client is active.
     let sends_notices = tracking_nodes.contains(&own) || !port.client_steps.is_empty();
     let mut audience = BTreeSet::new();
     if sends_notices {

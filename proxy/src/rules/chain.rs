@@ -1,7 +1,11 @@
 //! The kinds of chain, and their names in the kernel.
 //!
-//! A *search* passes a packet from node to node to find its flow's conntrack entry. To *sample* a flow is to list it in
-//! a set that the proxy's failure detectors read.
+//! Only one node *tracks* a flow, which means that it has the conntrack entry. Other nodes *record* that node in a
+//! map, and forward the flow's packets to it. Without a record, a *search* passes a packet from node to node to find
+//! the entry. To *sample* a flow is to list it in a set that the proxy's failure detectors read.
+//!
+//! For example, a SYN passes `BeforeConntrack`, `Follow`, `Prerouting`, `Steer`, `Assign` and `FirstHop` on the VIP's
+//! owner. The pod's node takes it in `Keep`, and picks a pod in `Translate`.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -16,29 +20,45 @@ use crate::steering::{Frontend, Protocol};
 pub(crate) enum Chain {
     /// The ingress hook of the interface with this index.
     Ingress(u32),
+    /// Passes the proxies' probes to `Probed`.
     RawPrerouting,
+    /// Handles the packets that need no conntrack entry, such as those of recorded flows.
     BeforeConntrack,
+    /// Accepts the flows that this node tracks, and passes a Service's other flows to `Steer`.
     Prerouting,
+    /// Does the DNAT to a local pod.
     Translate,
+    /// Notes that a probe has passed the node's firewall on its way to a pod on the host network.
     AfterInput,
+    /// Drops the packets from a BGP router that no Service has taken, which would otherwise loop.
     Forward,
+    /// Keeps the proxy's own packets out of conntrack.
     RawOutput,
+    /// Scrambles a forwarded packet's port, so that kube-proxy's IPVS service does not capture it.
     BeforeIpvs,
+    /// Restores that port.
     AfterIpvs,
+    /// Like `AfterInput`, for a pod that is reached by routing.
     AfterForward,
+    /// Does the source NAT of the flows that have fallen back to masquerading.
     Masquerade,
+    /// Marks the requests whose replies must go to a pool's gateway.
     MarkRequests,
+    /// Repeats `MarkRequests`, because wg-quick overwrites the mark.
     MarkRequestsAgain,
+    /// Marks the replies to those requests, so that policy routing sends them to the gateway.
     MarkReplies,
+    /// Like `MarkReplies`, for pods on the host network.
     MarkOwnReplies,
+    /// Handles replies as they leave the node, and passes some to `Reply`.
     Postrouting,
     /// Sends the peers' probes back.
     Probed,
     /// Records this node's probes when they come back.
     Returned,
-    /// Answers liveness probes, and records heartbeats.
+    /// Answers liveness probes, and records proxy heartbeats.
     ProbePort,
-    /// Sends a LAN client's request through the BGP router.
+    /// Sends a LAN client's request through the BGP router, whose firewall must see both directions.
     FromLan,
     /// Forwards a flow whose node is recorded.
     Follow,
@@ -60,7 +80,8 @@ pub(crate) enum Chain {
     Keep,
     /// Leaves a new flow to kube-proxy.
     Decline,
-    /// Lists a UDP flow that kube-proxy takes for lack of an endpoint.
+    /// Lists a UDP flow that kube-proxy takes for lack of an endpoint. The proxy deletes its conntrack entry once an
+    /// endpoint is back.
     Divert,
     /// Checks the sender of an ICMP error about a liveness probe.
     Refusal,

@@ -22,7 +22,8 @@ pub(crate) enum PeerState {
     Unreachable,
     /// Has just started to answer, and may still believe that all other nodes are down.
     Answering,
-    /// Takes part in searches. It gets no new flows until all nodes can find them there.
+    /// Has just returned, and takes part in searches. Other nodes may still skip it, so new flows prefer a node that
+    /// is `Up`.
     Joining,
     Up,
     /// Its rules work, but its proxy has stopped or cannot serve. Its pods may have stopped too.
@@ -94,8 +95,9 @@ impl PeerState {
     }
 }
 
-/// Whether a failed search proves that a connection is gone. It does not if the search skips a peer that may be alive.
-/// Nor does it while a peer is joining, because other nodes may not have noticed its return, and still skip it.
+/// Whether a failed search proves that a connection is gone. That requires the search to visit every peer that may be
+/// alive. Searches skip a peer that is `Suspect`, `Answering` or `Unreachable`. Other nodes may also skip a `Joining`
+/// peer, until they notice its return.
 pub(crate) fn is_settled(peers: &Peers) -> bool {
     !is_changing(peers) && !peers.values().any(|state| *state == PeerState::Unreachable)
 }

@@ -1,8 +1,13 @@
 //! Installs a VIP's rules in an nftables table that belongs to this process. The kernel removes the table when the
 //! process ends, however it ends, and lets no other program change or flush it.
 //!
-//! A [`Delivery`] is the state from which the rules are built. After a move, the new owner *relays*: it copies the
-//! segments of connections that it does not know to the previous owner, which may only have paused.
+//! The rules translate the control plane VIP to the node's own address. They are built from a [`Delivery`], which
+//! says whether this node owns the VIP, among other things. They have two further jobs:
+//!
+//! - They *relay*. After a move, the new owner gets segments of connections that it does not know. It copies them to
+//!   the previous owner, which may only have paused.
+//! - They *admit*. Some firewalls accept every translated connection. The rules therefore show such a firewall each
+//!   client's first packet untranslated, and translate only for the clients that it accepts.
 //!
 //! For example, n2 takes the VIP from a silent n1. Its rules relay to n1, and record those connections in the set
 //! [`WAITING`]. If n1 stays away, the next `Delivery` has no relay, and [`Table::apply`] sends each client a reset.
@@ -174,7 +179,7 @@ impl Table {
         };
 
         let mut commands = vec![flush_rules()];
-        // `ADMITTED` caches which clients and ports the node's firewall has accepted.
+        // `ADMITTED` caches the firewall's decisions, and a changed firewall may decide differently.
         if has_firewall_changed {
             commands.push(flush_set(ADMITTED));
         }
@@ -186,9 +191,10 @@ impl Table {
         }
         self.commit(commands)?;
 
-        // Conntrack entries go stale while another node has the VIP, so a new owner deletes them. So does an owner
-        // whose relay changes: if it was paused, it may have lost and regained the VIP without noticing, and the
-        // new relay is the only sign of that.
+        // Conntrack entries go stale while another node has the VIP, so a new owner deletes them.
+        //
+        // A paused node can lose and regain the VIP without ever seeing `is_owner` false. The only sign of that is a
+        // changed relay, so that triggers the deletion too.
         if is_owner && (!was_owner || has_relay_changed) {
             let vip = self.vip;
             spawn_blocking(move || forget_stale(vip));
@@ -257,8 +263,8 @@ impl Table {
         self.commit(commands)
     }
 
-    /// Resets a connection in [`WAITING`], whose client may not retransmit for a long time. If the reset is lost, that
-    /// retransmission causes another.
+    /// Resets a connection in [`WAITING`] now, because its client may not retransmit for a long time. A lost reset
+    /// needs no retry: the rules answer the client's next segment with another.
     fn reset(&self, key: &[u8]) -> Option<usize> {
         // The key is the client's address and three fields. nftables pads each field to four bytes.
         let (rest, acknowledgment) = key.split_last_chunk::<4>()?;
@@ -289,11 +295,12 @@ impl Table {
     }
 }
 
-/// Deletes the conntrack entries of packets that arrived while this node did not deliver the VIP. Only a flow's first
-/// packet is translated, so they would misroute every retransmission, and any later connection from the same port.
+/// Deletes two kinds of conntrack entry for the VIP:
 ///
-/// Also deletes the entries of closed connections. The client may have reused the port with another owner, and that
-/// connection's segments would be neither relayed nor reset.
+/// - Untranslated ones, from packets that arrived while this node had no DNAT rule. NAT is decided at a flow's first
+///   packet, so retransmissions and later connections from that port would stay untranslated too.
+/// - Those of closed connections. The client may since have connected to another owner from the same port. The rules
+///   relay or reset only unknown connections, and the old entry would make this one look known.
 fn forget_stale(vip: IpAddr) {
     let is_stale = |entry: &conntrack::Entry| {
         // `server` is the original destination, and `endpoint` the destination after NAT.

@@ -3,9 +3,9 @@
 //! In the address check, speakers test each other's VIPs with ARP, NDP and TCP SYNs; see
 //! `ferrolb_core::address_check`.
 //!
-//! The socket is bound to all protocols, so its filter runs for every packet anyway. It therefore also receives the
-//! DHCP broadcasts, and passes them to the announcer. A separate IPv4 socket for them would make the kernel clone
-//! each IPv4 packet, which at least doubles the cost.
+//! The socket also receives the DHCP broadcasts for the announcer, which answers ARP and NDP. They are unrelated to
+//! the check, but this socket's filter runs for every packet anyway. A separate IPv4 socket for them would make the
+//! kernel clone each IPv4 packet, which at least doubles the cost.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -35,7 +35,8 @@ pub(crate) struct CheckSocket {
     /// The random seed of the check. It determines the tag in the SYNs' sequence numbers, which the filter matches.
     seed: u64,
     dhcp: DhcpFrames,
-    /// The multicast groups of the IPv6 VIPs for which this node answers a peer's check without owning them.
+    /// The address check can have this node answer NDP for a VIP in place of its owner. These are the multicast
+    /// groups that it joins to receive those solicitations.
     groups: BTreeMap<IfIndex, SolicitedNodeGroups>,
 }
 

@@ -52,7 +52,8 @@ pub(super) struct Routers(Vec<Router>);
 struct Router {
     address: Ipv6Addr,
     heard_at: Time,
-    /// When the router stops counting as a default router. This leaves it at least [`REBOOT_TIME`].
+    /// When the router stops counting as a default router: after its advertised lifetime or [`REBOOT_TIME`],
+    /// whichever is longer.
     expires_at: Time,
     entries: Vec<Entry>,
 }

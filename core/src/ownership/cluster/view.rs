@@ -1,10 +1,16 @@
 //! Holds the cluster state, and smooths over changes that should not move VIPs at once.
 //!
-//! A deleted pool keeps its advertisements for 10 s, so that recreating it moves nothing. An endpoint that becomes
-//! ready is marked fresh for 2 s, while kube-proxy learns it. Node readiness is debounced.
+//! - A deleted pool keeps its advertisements for 10 s, so that recreating it moves nothing.
+//! - An endpoint that becomes ready is *fresh* for 2 s, because kube-proxy may not forward to it yet. The election
+//!   prefers nodes with older endpoints meanwhile.
+//! - An owner acts on a change of a Node's Ready condition only after 12 s.
 //!
-//! For example, n2 restarts while the API server is down. Its *local* state has only its interfaces, so its *adopted*
-//! state is a copy of n1's. If a pool later disappears from the adopted state, the *effective* state keeps it for 10 s.
+//! The state passes through three stages:
+//!
+//! 1. The *local* state comes from this node's own watches and kernel.
+//! 2. The *adopted* state is normally the local one. If n2 restarts while the API server is down, it knows only its
+//!    interfaces, and adopts a copy of n1's state instead.
+//! 3. The *effective* state adds the deleted pools and the fresh marks. The election uses this one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -68,7 +74,7 @@ pub(crate) struct ClusterView {
     pub(crate) cut_off: BTreeSet<(NodeName, IfIndex)>,
     /// The nodes that lack a default route that their peers have.
     pub(crate) missing_routes: BTreeSet<(NodeName, Family)>,
-    /// The nodes through which each VIP fails its check.
+    /// The nodes through which each VIP fails the address check, in which speakers test each other's VIPs.
     pub(crate) failed_checks: BTreeMap<IpAddr, BTreeSet<NodeName>>,
 }
 
@@ -270,9 +276,9 @@ impl ClusterView {
         let cluster = self.state();
         let links = self.local.links();
         let node_ip = cluster.internal_ip(&self.node);
-        // The cluster has no layer 2 VIPs, as with BGP alone. Gossip over Ethernet uses the returned links, so
-        // return only the link of the node's address. Over a second link, peers would still hear a node that has
-        // lost its main network.
+        // The cluster has no layer 2 VIPs, as with BGP alone. The result still matters: when UDP fails, gossip falls
+        // back to Ethernet frames on these links. Return only the link of the node's address. With a second link, a
+        // node that has lost its main network would still seem alive to its peers.
         if cluster.complete
             && let Some(own) = node_ip
         {

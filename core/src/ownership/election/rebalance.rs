@@ -28,7 +28,7 @@ pub(crate) fn schedule(now: Time, cluster: &ClusterState, peers: &Peers, timers:
         timers.set(Timer::Rebalance, None);
         return;
     }
-    // The speakers take turns in name order, so that they do not all pick the same target.
+    // Each speaker gets its own slot in the interval, in name order, so that they do not all pick the same target.
     let position = peers.live_names().filter(|node| *node < peers.local()).count();
     let speakers = peers.live().count() + 1;
     let soon = now + INTERVAL + INTERVAL.mul_f64(position as f64 / speakers as f64);

@@ -18,9 +18,11 @@ use crate::reason::MoveReason;
 use crate::time::Time;
 
 impl Ownership {
-    /// Handles a datagram that failed to decrypt. If it comes from another Node, this speaker may have the wrong key or
-    /// version, and would take VIPs from working owners that it cannot hear. It therefore prolongs its startup while it
-    /// has no peer and claims name other owners.
+    /// Handles a datagram that failed to decrypt.
+    ///
+    /// If it comes from another Node, this speaker may have the wrong key or version. It would then hear no owner,
+    /// and take VIPs that are still being served. To avoid that, it prolongs its startup if it has no peer although a
+    /// claim names another node as the owner.
     pub fn handle_unreadable_gossip(&mut self, now: Time, address: IpAddr) {
         if self.is_synced() || !self.peers.is_alone() {
             return;
@@ -30,7 +32,7 @@ impl Ownership {
         }
     }
 
-    /// Ends the wait after startup, a stall or an isolation before its timer does, if all peers have reported.
+    /// Ends the wait after startup, a stall or an isolation early, once all peers' records have arrived.
     pub(in crate::ownership) fn finish_syncing(&mut self, now: Time) {
         // Startup ends once the API objects are listed and no peer's records are outstanding.
         if !self.is_synced() && self.cluster_state().complete {
@@ -52,9 +54,11 @@ impl Ownership {
         }
     }
 
-    /// Whether no claim has had an owner yet, and this speaker is still listing the pods. Such a speaker prolongs its
-    /// startup. It cannot take a VIP before it knows the pods, and the peers reserve its share of the VIPs only while
-    /// it reports that it is still syncing.
+    /// Whether startup must go on so that this node gets its share of the VIPs in the first election.
+    ///
+    /// A speaker takes no VIP until it has listed the pods. The peers leave its share unowned only while it says that
+    /// it is syncing. If it ended its startup before the list arrived, they would take those VIPs. The election is
+    /// the first if every claim has the epoch 0, and so has never had an owner.
     fn is_listing_for_first_election(&self) -> bool {
         let candidates = Candidates::new(&self.cluster, &self.peers, &self.lifecycle);
         let claims = &self.cluster_state().claims;
@@ -105,8 +109,14 @@ impl Ownership {
         self.vips.requeue_owned();
     }
 
-    /// Advances the recovery from an isolation. After the first phase, this node answers again for the VIPs that it
-    /// took alone and that no peer has contested. After the second, it publishes their real epochs.
+    /// Advances the recovery from an isolation.
+    ///
+    /// While it heard no peer, this node took VIPs whose owners may have kept serving. Each takeover raised the VIP's
+    /// epoch, and the higher epoch wins. So that those owners keep their VIPs, this node at first publishes the
+    /// previous epochs. The recovery then has two phases:
+    ///
+    /// 1. When the first ends, this node answers again for the VIPs that no peer has contested.
+    /// 2. When the second ends, it publishes their raised epochs.
     pub(super) fn end_rejoin_phase(&mut self, now: Time, cause: PhaseEnd) {
         for vip in self.isolation.end_phase(now, cause, &mut self.timers) {
             self.transitions().publish_owned(vip);
@@ -132,9 +142,11 @@ impl Ownership {
         self.reconcile(now);
     }
 
-    /// Releases the VIPs whose pods are all on this node, instead of handing them over. The peers leave those to this
-    /// node's next speaker, so their connections survive. Call it before the drain starts, while this node is still a
-    /// candidate.
+    /// Releases the VIPs whose pods are all on this node, instead of handing them over. A move would break their
+    /// connections, whereas the kernel keeps forwarding them during a restart. The peers leave such VIPs to this
+    /// node's next speaker.
+    ///
+    /// Call it before `start_drain`, while this node is still a candidate.
     fn release_for_restart(&mut self) {
         for vip in self.vips.all_owned().clone() {
             let is_offered = self.vips.owned(vip).and_then(Owned::offer).is_some();

@@ -1,6 +1,16 @@
-//! Tests whether a peer's node is running, by resolving the node's own address with unicast ARP or NDP.
+//! Tells a silent speaker from a silent node, by probing the peer's kernel.
 //!
-//! The kernel answers even if the speaker does not, which tells a stalled or restarting speaker from a silent node.
+//! Missing heartbeats do not show which of the two has stopped. If only the speaker stalls or restarts, the kernel
+//! still forwards traffic, and moving the VIPs could break working connections. If the node is dead, they should move
+//! quickly. A kernel answers ARP and NDP for the node's own address without the speaker, so a unicast request for
+//! that address tells the cases apart.
+//!
+//! For example, n1 has gossiped its addresses, the *targets*, and then its heartbeats stop:
+//!
+//! 1. n2 suspects n1, and sends an ARP request for one target every 17 ms.
+//! 2. If n1's kernel replies, n2 applies the grace period that n1 has requested for a stalled speaker. It goes on
+//!    probing every 250 ms.
+//! 3. If no reply comes, or three probes in a row go unanswered later, n2 treats the whole node as silent.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -20,7 +30,8 @@ const URGENT_INTERVAL: Duration = Duration::from_millis(17);
 /// The shortest interval between all other probes.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// In a large cluster, the interval is this much per peer: all peers probe the node, and switches limit its rate of ARP.
+/// Lengthens the interval in a large cluster. All peers probe the same node, and a switch may limit that node's ARP
+/// replies. With 25 ms per peer, it sends about 40 a second at most.
 const INTERVAL_PER_PEER: Duration = Duration::from_millis(25);
 
 /// A kernel has fallen silent after this many unanswered probes in a row.
@@ -110,7 +121,8 @@ impl KernelProbe {
         self.next
     }
 
-    /// Whether the kernel has replied, and has not fallen silent since. The latest probe may be in flight.
+    /// Whether the kernel has replied, and has not fallen silent since. `unanswered` includes the latest probe, whose
+    /// reply may still come, so the comparison allows for one more.
     pub(super) const fn is_answered(&self) -> bool {
         self.has_replied && self.unanswered <= MAX_UNANSWERED
     }

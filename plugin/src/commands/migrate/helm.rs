@@ -28,7 +28,8 @@ struct Merger<'a> {
     inputs: &'a Inputs<'a>,
     /// The values files, ConfigMaps and Secrets that releases referred to.
     used: BTreeSet<*const Manifest>,
-    /// Whether objects define the pools, so that the conversion can do without broken values.
+    /// Whether the input defines pools outside Helm values. Broken values are then a finding rather than a fatal
+    /// error.
     has_pools: bool,
 }
 
@@ -176,7 +177,8 @@ impl Merger<'_> {
     }
 }
 
-/// A release that seems to deploy or configure the product with a chart whose values have an unknown meaning.
+/// Reports a release that has the product's image or name, but uses a chart whose values this command cannot
+/// interpret.
 fn other_chart(product: &Product, release: &Release<'_>, tree: &Value) -> Option<Finding> {
     let title = product.title;
     let evidence = if has_image(tree, product.images) {

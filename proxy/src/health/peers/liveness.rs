@@ -1,19 +1,30 @@
 //! Derives one peer's [`PeerState`] from rounds of liveness probes.
 //!
-//! A *permit* is an expiring nftables element that lets a node's rules steer new flows, or established ones.
-//! Each probe asks about one [`Permit`], and the peer's rules answer only while they have it. The peer's proxy keeps
-//! renewing both permits. Without a proxy, `New` expires after 30 s, and `Established` ten minutes later.
+//! A peer's nftables rules answer the probes, not its proxy. Rules outlive their proxy, so an answer alone shows only
+//! that the peer's kernel runs. Two mechanisms reveal a stopped proxy:
+//!
+//! - *Proxy heartbeats* reveal it within a second. Each proxy sends them to its own rules and to its peers' rules.
+//!   Rules that hear their own proxy answer none. Once they stop hearing it, they are on *standby*, and signal that
+//!   by answering the peers' heartbeats.
+//! - *Permits* reveal a long absence. A [`Permit`] is an expiring nftables element that the proxy keeps renewing.
+//!   Without a proxy, the permit to steer `New` flows expires after 30 s, and the one for `Established` flows ten
+//!   minutes later. Each probe names a permit, and the rules answer only while they have it.
 //!
 //! | The peer | Its state |
 //! |---|---|
 //! | Answers for both permits | `Up` |
-//! | Also answers heartbeats, which shows that its proxy has stopped and its rules run unattended | `Standby` |
+//! | Also answers proxy heartbeats | `Standby` |
 //! | Answers only for `Established` | `Expired` |
 //! | Has missed four probe intervals, and is *removed* | `Suspect`, and `Down` after the grace period |
 //! | Answers again after being `Down` | `Answering`, then `Joining`, then `Up` |
 //! | Has no rules | `Absent` |
 //!
-//! Time is the sum of the rounds' planned lengths, so a stall of the local process does not count against a peer.
+//! In a *round*, this proxy sends probes and collects the replies. The configured *probe interval* is the unit of the
+//! thresholds, and a round lasts from half to one and a half intervals. A proxy heartbeat that is due goes out at the
+//! start of a round.
+//!
+//! This module reads no clock. It adds up the rounds' planned lengths, so a stall of the local process does not count
+//! against a peer.
 //!
 //! For example, with the default settings, a peer reboots. It is `Suspect` within 200 ms, and `Down` after 5 s. Its new
 //! kernel has no rules, and *refuses* probes with an ICMP error. If its proxy starts within two minutes, the peer
@@ -53,6 +64,7 @@ const UP_AFTER: Duration = Duration::from_secs(2);
 /// remove the endpoints of a dead node.
 const ABSENT_AFTER: Duration = Duration::from_secs(120);
 
+/// The time between proxy heartbeats, unless the probe interval is longer.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(120);
 
 /// The length of a round. While all peers answer, longer rounds save wake-ups. Shorter rounds after a missed probe make
@@ -61,19 +73,20 @@ pub(super) fn round_length(interval: Duration, is_any_in_doubt: bool) -> Duratio
     if is_any_in_doubt {
         return interval / 2;
     }
-    // Heartbeats are sent at the start of a round, so longer rounds would delay them.
+    // Proxy heartbeats go out only at the start of a round. Use long rounds only if two of them fit between two
+    // heartbeats.
     if interval * 3 > HEARTBEAT_INTERVAL {
         return interval;
     }
     interval * 3 / 2
 }
 
-/// The interval between heartbeats.
+/// The interval between proxy heartbeats.
 pub(crate) fn heartbeat_interval(probe_interval: Duration) -> Duration {
     HEARTBEAT_INTERVAL.max(probe_interval)
 }
 
-/// How long a heartbeat, or the answer to one, stays valid. That allows for two lost ones.
+/// How long a proxy heartbeat, or the answer to one, stays valid. That allows for two lost ones.
 pub(crate) fn heartbeat_timeout(probe_interval: Duration) -> Duration {
     heartbeat_interval(probe_interval) * 7 / 2
 }
@@ -85,7 +98,7 @@ pub(crate) struct Replies {
     pub(crate) permits: Vec<Permit>,
     /// An ICMP Port Unreachable: the peer is alive, but has no rules or is behind a router.
     pub(crate) is_refused: bool,
-    /// Whether the peer answered a heartbeat, which it does only on standby.
+    /// Whether the peer's rules answered a proxy heartbeat, which they do only on standby.
     pub(crate) is_standby: bool,
 }
 
@@ -93,13 +106,13 @@ pub(crate) struct Replies {
 pub(crate) struct Liveness {
     /// The configured interval between probes.
     interval: Duration,
-    /// How long a silent peer may only be paused.
+    /// How long a silent peer stays `Suspect`. Its connections are kept meanwhile, in case it is only paused.
     grace: Duration,
     presence: Presence,
     proxy: PeerProxy,
     since_answer: Duration,
-    /// The silence that counts against the peer: first toward its removal, and then toward [`ABSENT_AFTER`]. After the
-    /// removal, it grows only while [`Self::may_become_absent`] holds.
+    /// Like `since_answer`, but this is the clock that removes the peer and later makes it `Absent`. After the
+    /// removal, it runs only while [`Self::may_become_absent`] holds.
     missed: Duration,
     /// The time since the peer last answered for [`Permit::New`], or since it returned if that was later.
     since_new_permit: Duration,
@@ -110,7 +123,7 @@ pub(crate) struct Liveness {
 enum Presence {
     /// The peer has missed too many probes.
     Removed,
-    /// The time since the peer was last removed.
+    /// The peer has been back for this long since its last removal.
     AliveFor(Duration),
 }
 
@@ -161,7 +174,7 @@ impl Liveness {
         !self.missed.is_zero() && !self.is_removed()
     }
 
-    /// Ends a round of this length. `watches_work` tells whether this proxy's watches work.
+    /// Ends a round of this length. `watches_work` is false while this proxy's watches of the API server fail.
     pub(crate) fn record(&mut self, replies: &Replies, length: Duration, watches_work: bool) {
         let is_answered = !replies.permits.is_empty();
         if is_answered {

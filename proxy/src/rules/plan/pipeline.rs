@@ -1,29 +1,52 @@
 //! The chains that classify an arriving packet, and find a node for a flow that this node does not know.
 //!
-//! A new flow goes to the node that its hash selects. For an existing flow, the packet may need a *search*: it visits
-//! the port's *tracking nodes*, those that may have a conntrack entry for it, in order of address. A *notice* is a copy
-//! of a packet by which a node tells its peers that it has the flow.
+//! # Finding a flow
 //!
-//! The TTL carries a forwarded packet's [`Phase`]: `Direct`, `Search`, `QuietSearch` or `Final`. A packet cannot loop,
-//! whatever the nodes believe about each other: each hop either advances its phase or, during a search, leads to a node
-//! with a higher address.
+//! Only one node has a flow's conntrack entry, with the NAT state, so all the flow's packets must reach that node.
+//! Packets arrive on the *entry node*, usually the VIP's owner. It chooses a new flow's node by a hash, and keeps a
+//! *record* of that choice. A new entry node may lack the record, and the hash changes when the pods do.
 //!
-//! Each rule runs from left to right until a statement does not match. `Select` and `Dispatch(Set::Groups)` choose a
-//! node, `IS_LIVE` and `In(Awaited)` test that node, and `SEND` forwards to it. `ACCEPT` leaves the packet on this
-//! node.
+//! The packet then needs a *search*. It visits the Service port's *tracking nodes*, those that may have the conntrack
+//! entry, in order of address. The node that has the flow sends its peers a *notice*: a copy of the packet, from
+//! which they make a record.
 //!
-//! For example, a VIP moves to n1, which becomes the *entry node* of a connection that is on n3. n1's hash selects n2,
-//! so n1 sends the segment there as `Direct`. n2 does not track it, and starts a `Search`. n3 accepts it and sends a
-//! notice, from which n1 makes a *record* in its flow tables (`Connections`, `Recent`). Had no node tracked the
-//! segment, the last one would have reset the connection, or in a `QuietSearch` only dropped the segment.
+//! For example, a connection is on n3, and its VIP moves to n1:
 //!
-//! An *awaited* peer gets no packets, but may only be paused. Rules are on *standby* while they get no heartbeats from
-//! their own proxy (`NotHeard`). A *permit* is an expiring set that the proxy renews; without it, the rules stop
-//! steering. `Hosted` has the ports with a local pod, `Fallbacks` those left to kube-proxy, and `Firewalls` their
-//! source ranges. `OnlyPods` maps a port to the node of its only pod.
+//! 1. n1 has no record. Its hash selects n2, so it sends the segment there.
+//! 2. n2 does not track the connection, and starts a search.
+//! 3. n3 accepts the segment, and sends a notice. n1 sends later segments straight to n3.
 //!
-//! A stale ESTABLISHED conntrack entry ends a search without a reset. It is not deleted, because it looks like the
-//! entry of an idle connection.
+//! # Phases
+//!
+//! The TTL of a forwarded packet carries its [`Phase`]:
+//!
+//! - `Direct`: the entry node expects the flow on the receiver.
+//! - `Search`: the packet visits the tracking nodes. If none tracks the connection, the last one resets it.
+//! - `QuietSearch`: the same, but the last node only drops the packet, because the flow may still exist.
+//! - `Final`: the packet is not forwarded again.
+//!
+//! Each hop leads down this list or, in a search, to a higher address. A packet therefore cannot loop.
+//!
+//! # Without a proxy
+//!
+//! Rules outlive the proxy that wrote them. The proxy therefore sends *proxy heartbeats* to its own rules. When those
+//! stop (`NotHeard`), the rules are on *standby*, and let a peer choose the nodes. The proxy also renews two expiring
+//! *permits*, one for new flows and one for established ones. When a permit expires, the rules stop steering those
+//! flows.
+//!
+//! # Reading the rules
+//!
+//! Each rule runs from left to right until a statement does not match.
+//!
+//! - `Select` looks a node up in a map, and `Dispatch(Set::Groups)` selects one by the hash. Later rules see that
+//!   selection too.
+//! - `IS_LIVE` matches if the selected peer takes packets. `In(Awaited)` matches if it takes none, but may only be
+//!   paused.
+//! - `Enter` sets the phase, and `SEND` forwards to the selected node. `ACCEPT` leaves the packet on this node.
+//! - `ENTERS_HERE` matches on the entry node, and `MidStream` matches a TCP segment after the SYN.
+//! - `Connections` and `Recent` are the *flow tables*, which hold the records.
+//! - `Hosted` has the ports with a local pod, and `Fallbacks` the ports that are left to kube-proxy.
+//! - `Firewalls` checks a port's source ranges. `OnlyPods` maps a port to the node of its only pod.
 
 use std::net::IpAddr;
 
@@ -66,8 +89,8 @@ pub(super) fn chains(
     chains
 }
 
-/// Selects the next live one of these sorted nodes in a search, or the first to start one. On the last node of a
-/// search, it selects none.
+/// Selects where a search goes from here. `tracking_nodes` is sorted by address. A new search starts at the first
+/// live node. A running one goes to the next live node after this one, or selects none if this is the last.
 pub(super) fn next_in_search(steering: Steering<'_>, tracking_nodes: &[IpAddr]) -> Vec<Rule> {
     let live = || {
         tracking_nodes
@@ -110,6 +133,9 @@ fn before_conntrack(probe_port: u16) -> Vec<Rule> {
 fn prerouting(forwarding: Forwarding) -> Vec<Rule> {
     let mut rules = vec![
         // A search has found its connection here. A notice spares the next segments the search.
+        //
+        // A stale ESTABLISHED conntrack entry matches too, so its client gets no reset. The proxy does not delete
+        // such an entry, because it looks like that of an idle connection.
         vec![
             IN_SEARCH,
             Tracked,
@@ -171,8 +197,8 @@ fn admit_new_flow(steering: Steering<'_>) -> Vec<Rule> {
         vec![NotIn(NEW_PERMIT), NotIn(NEW_PERMIT), goto(Chain::Decline)],
         vec![Dispatch(Set::Firewalls)],
     ];
-    // Only peers of version 0.4 send this TTL. `lacks_notices` is always true while there is such a peer, so the rules
-    // can be left out otherwise.
+    // These rules serve only peers of version 0.4. Such a peer always makes `lacks_notices` true, so that flag serves
+    // as the test for one.
     if steering.lacks_notices {
         rules.extend([
             vec![Ttl(UNASSIGNED..=UNASSIGNED), Dispatch(Set::Groups)],
@@ -198,17 +224,21 @@ fn place_new_flow(steering: Steering<'_>) -> Vec<Rule> {
             vec![Selected(NEEDS_SEARCH), jump(Chain::Search)],
         ]);
     }
-    // A datagram in a search counts as new only on the last node, where the jump returns.
+    // A later node of the search may still have the datagram's flow, so pass it on. The jump returns only on the last
+    // node, which treats the flow as new.
     rules.push(vec![phase(Search), UDP, jump(Chain::Search)]);
-    // After missed notices, an unknown UDP flow may exist on a peer.
+    // Peers send notices for their UDP flows, so an unknown flow is normally new. A node that has just started or was
+    // cut off may have missed notices, and searches first.
     if steering.lacks_notices {
         rules.push(vec![UDP, NotIn(Set::Dns), jump(Chain::Search)]);
     }
     // The entry node has chosen this node, which does have an endpoint.
     rules.push(vec![phase(Direct), In(Set::Hosted), goto(Chain::Keep)]);
-    // This rule matches if the proxy has stopped and no peer was found to delegate to. The rules then cannot learn
-    // of a peer's death, so a local pod is the safest choice. A proxy that is on standby by choice still updates
-    // the rules, and so omits this one.
+    // This rule matches if the proxy has stopped and no peer can steer in its place. The rules then cannot learn of a
+    // peer's death, so a local pod is the safest choice.
+    //
+    // A running proxy can also put its node on standby, for example when forwarding is off. That proxy still removes
+    // dead peers from the rules, so it omits this rule.
     if steering.standing == Standing::Serving {
         rules.push(vec![
             ENTERS_HERE,
@@ -230,8 +260,8 @@ fn segment(steering: Steering<'_>) -> Vec<Rule> {
     if !peers.values().any(|state| state.is_live()) {
         rules.push(vec![Refresh(Set::Strays)]);
     }
-    // The entry node guessed wrong, but this node has had a notice, and relays the segment. Using a search phase makes
-    // the connection's node keep sending notices.
+    // The entry node guessed wrong, but a notice has told this node where the connection is. Relay the segment there.
+    // It goes as a search, because the receiver answers a search with a notice, which renews the record here.
     rules.push(vec![
         phase(Direct),
         Select(Recent),
@@ -239,14 +269,15 @@ fn segment(steering: Steering<'_>) -> Vec<Rule> {
         Enter(QuietSearch),
         SEND,
     ]);
-    // With `nf_conntrack_tcp_loose`, a segment of an unknown connection counts as new. An invalid one therefore
-    // contradicts a local conntrack entry, which may be left from an earlier connection.
+    // With `nf_conntrack_tcp_loose`, conntrack accepts a segment of an unknown connection as new. If it finds a
+    // segment invalid, it must therefore have an entry with other sequence numbers. That entry may be left from an
+    // earlier connection, so look for the present one on the peers.
     if host.is_tracking_loose {
         rules.push(vec![OutOfWindow, goto(Chain::Search)]);
     }
     rules.extend([
-        // The recorded node may only be paused, so its record must not be overwritten below. Search anyway, because
-        // that node may only have relayed the connection to another.
+        // The record names a node that may only be paused. Skip the `Assign` below, which would overwrite the record.
+        // A search can still succeed: the recorded node may only have been relaying to the connection's real node.
         vec![
             ENTERS_HERE,
             Select(Set::Connections),
@@ -278,7 +309,8 @@ fn after_failed_search(own: IpAddr) -> Vec<Rule> {
 
 /// Forwards a datagram whose flow is on a peer. The chain returns to its caller if the flow counts as new.
 ///
-/// A *session* is a UDP flow that waits for its silent node instead of moving to another pod.
+/// `Sessions` lists the UDP flows that should keep their pod while its node is paused. Other flows, such as DNS
+/// lookups, move to another pod at once.
 fn datagram() -> Vec<Rule> {
     vec![
         vec![phase(QuietSearch), goto(Chain::Search)],
@@ -298,7 +330,8 @@ fn datagram() -> Vec<Rule> {
         ],
         // Any other record is outdated, so the flow starts over.
         vec![Select(Recent), Deselect, RETURN],
-        // A session without a recorded node: its notices came from an unknown MAC address, or found the table full.
+        // A notice has shown that the session exists, but its node is not recorded. Either the sender's MAC address,
+        // which identifies the node, was unknown, or the flow table was full.
         vec![In(Sessions), NotIn(Fallbacks), goto(Chain::Search)],
     ]
 }
@@ -349,7 +382,8 @@ fn quiet_search_conditions(steering: Steering<'_>) -> Vec<Rule> {
     if steering.host.is_tracking_loose {
         conditions.push(vec![OutOfWindow]);
     }
-    // The search may skip a peer that is alive, and the last node may not know that.
+    // Searches skip a peer that has just gone silent or is just returning, although it may have the connection. The
+    // last node may see that peer differently, so the phase tells it not to reset.
     if !peers::is_settled(steering.peers) {
         conditions.push(vec![MidStream]);
     }

@@ -42,7 +42,8 @@ impl Unowned {
         self.0.is_empty()
     }
 
-    /// Follows the election's reports. Returns whether they have a diagnosis.
+    /// Stores the diagnoses in the election's status reports, and forgets the VIPs that are reported without one.
+    /// Returns whether it stored any.
     pub(super) fn record(&mut self, reports: &Reports) -> bool {
         let mut has_diagnosis = false;
         for (vip, desired) in reports {
@@ -62,7 +63,7 @@ impl Unowned {
         has_diagnosis
     }
 
-    /// Returns the reports that replace the election's, or those of an earlier call.
+    /// Returns a status report for each VIP whose combined reason is new, or has changed for long enough.
     pub(super) fn revise(&mut self, planner: &Planner<'_>) -> Reports {
         let mut reports = Reports::new();
         for (vip, entry) in &mut self.0 {

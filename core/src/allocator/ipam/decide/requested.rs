@@ -68,8 +68,9 @@ pub(crate) fn addresses_to_withhold(
     };
     let fits_quota = match stage {
         Stage::Queued => !table.is_over_quota(pool, key, requirements.min_addresses()),
-        // A refused request can wait indefinitely, and withheld addresses do not count toward a quota. In a pool
-        // with a quota nothing stays withheld, or one namespace could tie up the whole pool.
+        // Withheld addresses do not count toward a quota, and a refused request can wait indefinitely. One namespace
+        // could thus tie up a whole pool with requests. A pool with a quota therefore withholds an address only until
+        // the decision.
         Stage::Decided => pool_addresses.quota.is_none(),
     };
     // A reservation overrides the requested pool.

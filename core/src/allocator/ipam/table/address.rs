@@ -35,8 +35,10 @@ pub(crate) struct AddressState {
     pub(crate) alias: Alias,
 }
 
-/// Links two addresses of a pool with `followPrefix`. Users reserve an address in the IPv6 prefix that is written in
-/// the pool's spec, and the reservation applies to the same address in the pool's current prefix.
+/// Links two addresses of a pool with `followPrefix`, which follows the LAN's changing IPv6 prefix.
+///
+/// For example, the pool's spec is written with `2001:db8:1::/64`, and the current prefix is `2001:db8:2::/64`. A
+/// claim that reserves `2001:db8:1::5` then in effect reserves `2001:db8:2::5`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Alias {
     #[default]

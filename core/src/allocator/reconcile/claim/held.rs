@@ -108,7 +108,8 @@ fn claim_entry(
 ) -> Option<Holder> {
     let service = &ipam.services().get(key)?.service;
     let recorded = claim.and_then(|claim| claim.spec.holders.iter().find(|holder| holder.service == *key));
-    // The recorded names are passed because they stay in effect until the BGPAdvertisements have been listed.
+    // The entry names the advertisements that select the Service. A controller that has just started may not have
+    // listed the BGPAdvertisements yet, and keeps the claim's present names until then.
     let advertisements = ipam.advertisements(
         pool,
         service,

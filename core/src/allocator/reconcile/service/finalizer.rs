@@ -1,11 +1,14 @@
 //! Decides when a Service has the `service.kubernetes.io/load-balancer-cleanup` finalizer.
 //!
-//! The finalizer is optional, because a claim outlives its Service and a read detects the deletion.
-//! If enabled, it is added by the patch that first publishes an address. It is removed once every
-//! claim has dropped the Service and the announcements have stopped. Only then does quarantine begin.
+//! The finalizer is optional. Without it, the claim still names a deleted Service, and the controller detects the
+//! deletion by reading that Service.
 //!
-//! Other load balancers use the same name, and add it before they publish an address. It is ours
-//! only on a Service that we gave an address, so our annotation stays as long as the finalizer does.
+//! If enabled, the finalizer is added by the patch that first publishes an address. It is removed once every claim
+//! has dropped the Service and the announcements have stopped. Only then does quarantine begin.
+//!
+//! Other load balancers use the same finalizer name, and add it before they publish an address. The controller
+//! therefore removes it only from a Service that FerroLB gave an address. The annotation that names the pool proves
+//! that, so it stays as long as the finalizer does.
 
 use super::progress::ServiceProgress;
 use crate::allocator::call::FinalizerEdit;

@@ -1,10 +1,14 @@
 //! Tracks the blocked clients of one Service on this node, and decides whether the whole Service falls back.
 //!
-//! Each suspected client has a [`Case`], which runs *trials*: probes with the client's address. A case whose trials
-//! keep failing has a *verdict*, which names the step that the client needs: masquerade, or further down, kube-proxy.
+//! On the *direct path*, a packet reaches the pod with the client's source address. A firewall or route can block
+//! that. The client then needs a lower *step*: masquerading or, further down, kube-proxy.
 //!
-//! One verdict is the *main* one, and stands for the Service. Its trials also imitate other clients, which shows the
-//! [`Extent`] of the firewall or route: whether it blocks all known clients, or even an arbitrary address.
+//! A client whose flow gets no reply has a [`Case`] opened. The case runs *trials*, which are probes with the
+//! client's address. If they keep failing, the case reaches a *verdict*, which names the step that this client needs.
+//!
+//! If all clients are blocked, the whole Service should fall back instead. To find that out, one verdict is chosen as
+//! the *main* one. Its trials also imitate other clients and an arbitrary address. The result is the [`Extent`]:
+//! whether all known clients are blocked, or the arbitrary address too.
 //!
 //! For example, Docker's forward policy drops client A. A gets the first verdict, and is masqueraded. A's next three
 //! trials also fail for client B, which a peer serves, and for an arbitrary address. The extent is then `All`, so the
@@ -37,7 +41,8 @@ const MAX_VERDICTS: usize = 64;
 /// The age at which an active client's verdict may be evicted for a new one. Each change is an nftables transaction.
 const REPLACEABLE_AFTER: Duration = Duration::from_secs(600);
 
-/// The most served clients of this node that one trial imitates. It imitates as many of the peers' clients.
+/// How many working clients of this node one trial imitates at most. The same limit applies again to the peers'
+/// clients.
 const MAX_OTHER_CLIENTS: usize = 3;
 
 /// The interval between the trials of the main verdict. Three such trials decide the extent, which leaves the peers
@@ -58,7 +63,8 @@ pub(crate) struct Finding {
     pub(crate) clients: BTreeMap<IpAddr, Step>,
     /// Whether no blocked client has had traffic lately.
     pub(crate) is_idle: bool,
-    /// `None` while another client is, or may be, served directly.
+    /// How widely clients are blocked. `None` while the direct path works for some client, or trials have yet to rule
+    /// that out.
     pub(crate) extent: Option<Extent>,
 }
 
@@ -175,9 +181,9 @@ impl ServiceCases {
     /// Records that a real client has connected on the direct path, which shows that not all clients are blocked.
     pub(super) fn note_direct_connection(&mut self, now: Duration, subject: Subject) {
         self.extent_evidence.observe(now, Outcome::Passed);
-        // The client has failed trials but no verdict for them yet, and the real connection outweighs those trials.
-        // Remove the case instead of calling `Case::clear`, which suppresses new suspicions for some seconds: the
-        // client may still fail on another pod.
+        // A real connection outweighs failed trials that have not led to a verdict yet, so drop the case.
+        // `Case::clear` would also block a new case for some seconds. That is unwanted here, because the client may
+        // still fail on another pod.
         if self.cases.get(&subject).is_some_and(Case::is_confirming) {
             self.cases.remove(&subject);
         }
@@ -275,7 +281,8 @@ impl ServiceCases {
         })
     }
 
-    /// Prefers an active client, then the step that is furthest down, and then the oldest verdict.
+    /// The verdict whose trials test the extent. Prefers an active client, then the step that is furthest down, and
+    /// then the oldest verdict.
     fn main_verdict(&self) -> Option<Verdict> {
         self.verdicts()
             .max_by_key(|verdict| (verdict.is_active, verdict.fault.step, Reverse(verdict.reached_at)))
@@ -291,8 +298,9 @@ impl ServiceCases {
         if !self.is_full() {
             return tested;
         }
-        // `MAX_VERDICTS` is reached, so only a fallback of the whole Service can help further blocked clients. Do that if no
-        // known client works, or if the cause is a wrong route on this node, which is not an access policy.
+        // There is no room for more verdicts, so further blocked clients get help only if the whole Service falls
+        // back. It does so if no known client works. It also does so for a wrong route on this node, because a route,
+        // unlike a filter, is not meant to keep clients out.
         let is_wrong_route = self
             .main_verdict()
             .is_some_and(|main| main.fault.cause == Cause::NodeRoute);
@@ -402,9 +410,11 @@ impl ServiceCases {
         }
     }
 
-    /// Keeps the main verdict's trials going although all blocked clients are idle. Without trials, the whole Service's
-    /// fallback would expire. If an arbitrary address is known to fail too, the trials switch to that address, so that
-    /// they stop imitating a client that has left.
+    /// Keeps the whole Service's fallback from expiring while all blocked clients are idle.
+    ///
+    /// An idle client gets no trials, and the extent expires unless trials confirm it. The main case is therefore
+    /// marked as active. If an arbitrary address is known to fail too, the case switches to that address, so that it
+    /// stops imitating a client that has left.
     fn keep_main_case_active(&mut self, now: Duration) {
         let Some(main) = self.main_verdict().filter(|main| !main.is_active) else {
             return;

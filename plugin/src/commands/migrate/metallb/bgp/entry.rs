@@ -126,7 +126,8 @@ impl<'a> Entry<'a> {
         rest.iter().chain(misplaced).filter(is_set).map(refuse).collect()
     }
 
-    /// The object with this spec, unless `found` has an error. Moves `found` to `findings`.
+    /// Builds the converted object from `spec`. `found` has this entry's findings, and is appended to `findings`.
+    /// Returns `None` if one of them is an error.
     pub(super) fn finish(
         &self,
         spec: Value,
