@@ -9,7 +9,7 @@
 //! - [`Responder::watch`]: this node has left the VIP to a *competing owner*, another node that also answered for it.
 //!   One probe per second shows whether that node still answers.
 //! - [`Responder::inquire`]: the VIP is about to be used for the first time. Three probes show whether another host
-//!   already has the address.
+//!   already has the address. The same probes can check that a peer answers for a VIP that it owns.
 //!
 //! [`Responder::poll_vacant`] reports when a competing owner has stopped answering, or the three probes are over.
 //!
@@ -305,9 +305,11 @@ impl Responder {
         }
     }
 
-    /// Returns the next announced VIP that a client requested, and the client's MAC. Between two refresh
-    /// announcements of a VIP, its first two requesters are reported, because the first may only be a peer that
-    /// checks the VIP.
+    /// Returns the next announced VIP that a host requested, and that host's MAC. The election learns from this which
+    /// VIPs have clients.
+    ///
+    /// Only the first two requesters after each burst or refresh of a VIP are returned. One would not be enough,
+    /// because it may be a peer that checks the VIP.
     pub fn poll_asked(&mut self) -> Option<(IpAddr, MacAddress)> {
         self.asked.pop_first()
     }

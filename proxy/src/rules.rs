@@ -3,6 +3,11 @@
 //! [`plan`] computes a [`Ruleset`], [`diff`] turns it into commands, and the `kernel` module compiles each
 //! [`Statement`] to nftables expressions. The tests interpret the same statements without a kernel.
 //!
+//! The rules must bring each packet to the node that has its flow's conntrack entry. For example, n1 owns a VIP,
+//! forwards a client's SYN to n3, and records that choice. If n1 dies, the new owner n2 has no record, and guesses
+//! the node from a hash. If the guess is wrong, the packet is passed from node to node until it reaches n3. n3 then
+//! tells n2 where the flow is.
+//!
 //! | Term | Meaning |
 //! |---|---|
 //! | Frontend | A VIP with a protocol and a port |
@@ -13,7 +18,7 @@
 //! | Permit | An expiring set of interfaces, without which the rules do not steer |
 //! | Path probe | A packet that a peer sends back, to test the network between the two nodes |
 //! | Bound | Tied to a pod by session affinity |
-//! | Standby | The state of rules that hear no heartbeat from their own proxy |
+//! | Standby | The state of rules that hear no proxy heartbeat from their own node |
 
 mod chain;
 pub(crate) mod diff;
@@ -33,8 +38,8 @@ pub(crate) use self::set::Set;
 use crate::backend::probe::{Checkpoint, ProbeKind};
 use crate::steering::{Frontend, Heartbeat, Permit, Protocol, Subject};
 
-/// The bits of packet and connection marks that the routing of replies uses. kube-proxy and Calico use higher ones, and
-/// Talos's KubeSpan those in the gap.
+/// The bits of packet and connection marks that route replies to a pool's gateway. The mask avoids other programs'
+/// bits: kube-proxy and Calico use higher ones, and Talos's KubeSpan uses bits within `0x00e0`.
 pub(crate) const MARK_MASK: u32 = 0x1f1f;
 
 /// Identifies the notices that the proxy builds itself. They have a probe's format, with this in place of the node ID.
@@ -109,12 +114,17 @@ impl Role {
     }
 }
 
-/// Why a peer forwarded a packet. A client's packet only advances, from `Delegated` to `Final`.
+/// Tells the receiver why a peer forwarded a packet. Forwarded packets have no extra header, so the TTL carries the
+/// phase. Each discriminant is that TTL, and must stay the same across releases.
 ///
-/// The discriminant is the TTL on the wire, so it is frozen. Clients start at 64, 128 or 255 and would need
-/// over 40 hops to arrive with one of these. A node that routes the packet instead also advances its phase.
+/// A client's packet takes the phases in the order `Delegated`, `Direct`, `Search`, `QuietSearch`, `Final`. It may
+/// skip some but never goes back, so it cannot loop. From `Direct` on, the TTLs descend by one. Ordinary IP routing,
+/// which decrements the TTL, therefore also moves the packet to the next phase.
 ///
-/// A client can choose any TTL, so a phase must decide only the way of the packet's own flow.
+/// Clients start at a TTL of 64, 128 or 255, and would need over 40 hops to arrive in one of those phases by
+/// accident.
+///
+/// A client can forge a phase, though. A phase must therefore affect only the packet's own flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     /// A path probe on its way to a peer.
@@ -128,14 +138,15 @@ pub(crate) enum Phase {
     Direct = 203,
     /// The packet visits the tracking nodes in order of address until one tracks the flow.
     Search = 202,
-    /// A search whose last node drops the packet instead of resetting the connection, because a silent node may have
-    /// it.
+    /// Like `Search`, but used while a silent node may have the flow. If no node tracks the flow, the last one drops
+    /// the packet instead of resetting the connection.
     QuietSearch = 201,
     /// The packet must not be forwarded again.
     Final = 200,
     /// A copy that only tells the receiver that its flow is on the sender.
     Notice = 171,
-    /// A packet of a client on the LAN, on its way to the router. It comes back as any client's.
+    /// A LAN client's packet that is sent to the BGP router, so that the router sees both directions of the
+    /// connection. It returns as an ordinary client packet.
     ToRouter = 63,
 }
 
@@ -217,11 +228,12 @@ pub(crate) enum Statement {
     OutOfWindow,
     /// Destination Unreachable or Packet Too Big.
     IcmpError,
-    /// A liveness probe from the local segment for this address and permit.
+    /// A liveness probe from the local segment to this address, which asks whether this permit is still valid.
     Probe(SocketAddr, Permit),
-    /// A heartbeat from the local segment for this address, of this kind or a greater one.
+    /// A proxy heartbeat from the local segment to this address, whose sender is in this state or a better one. From
+    /// worst to best, the states are `Standby`, `Serving` and `Current`.
     HeartbeatTo(SocketAddr, Heartbeat),
-    /// The proxy of the given node has lately sent a heartbeat that says that it serves.
+    /// A recent proxy heartbeat from the given node said that it serves.
     Heard(IpAddr),
     NotHeard(IpAddr),
     /// The packet replies to a flow in this set.
@@ -277,11 +289,11 @@ pub(crate) enum Statement {
     /// Like [`Self::Refresh`], with this timeout instead of the set's.
     RefreshFor(Set, Duration),
     Remove(Set),
-    /// For a reply: removes its flow from [`Set::Attempts`].
+    /// For a reply: removes its flow from [`Set::Attempts`], the flows that a local pod has yet to answer.
     RemoveAttempt,
-    /// For a reply: adds its flow to [`Set::Refusals`].
+    /// For a reply: adds its flow to [`Set::Refusals`], the connections whose SYN got a reset.
     AddRefusal,
-    /// For a reply: adds its client to [`Set::Served`].
+    /// For a reply: adds its client to [`Set::Served`], the clients that recently got a reply.
     AddServed,
     /// Records in [`Set::Overflows`] that one of [`Set::BOUNDED`] is full.
     NoteFull(Set),

@@ -213,8 +213,10 @@ async fn wait_for_address(ports: &mut Ports, inputs: &mut Inputs) -> Option<Sock
     }
 }
 
-/// A boot ID above `known`: the time plus random low bits. The ID is part of every nonce, and a machine without a
-/// battery-backed clock may always start at the same time.
+/// A boot ID above `known`: the time plus random low bits.
+///
+/// The ID is part of the nonces that encrypt gossip, so it must not repeat. The time alone could, because a machine
+/// without a battery-backed clock may always start at the same time.
 fn new_boot(known: Boot) -> Boot {
     let millis = u64::try_from(clock::wall().as_millis()).unwrap_or(0);
     let random = entropy::random() >> (u64::BITS - BOOT_ENTROPY_BITS);

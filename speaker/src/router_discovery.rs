@@ -45,8 +45,11 @@ impl RouterDiscovery {
         }
     }
 
-    /// Returns the solicitations to send. Call it once a second; the phase of those calls is the random delay of section
-    /// 6.3.7. `followed` has the prefix of each pool with `followPrefix`, or `None` if it has yet to choose one.
+    /// Returns the solicitations to send. Call it once a second. The wait for the next call serves as the random
+    /// initial delay of RFC 4861, section 6.3.7.
+    ///
+    /// `followed` has one entry per pool with `followPrefix`: its prefix, or `None` if the pool has yet to choose
+    /// one.
     pub(crate) fn poll(
         &mut self,
         now: Time,
@@ -61,8 +64,9 @@ impl RouterDiscovery {
         }
         self.links
             .retain(|index, _| interfaces.iter().any(|interface| interface.index == *index));
-        // How many solicitations a link must send before its list counts as complete: none if the pool's prefix has
-        // been heard, all before that prefix is declared missing, and one to find a first prefix.
+        // How many solicitations a link must send before its list of prefixes counts as complete. A pool whose prefix
+        // has been heard needs none. Declaring its prefix missing takes the maximum. A pool without a prefix needs
+        // one.
         let needed = followed.iter().map(|prefix| match prefix {
             Some(prefix) if self.links.values().any(|link| link.knows(*prefix)) => 0,
             Some(_) => MAX_SOLICITATIONS,

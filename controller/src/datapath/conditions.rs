@@ -230,7 +230,8 @@ impl Conditions {
         })
     }
 
-    /// The verdict of the Service's first VIP with the worst path. `None` while an owner or the Leases are unknown.
+    /// The worst verdict among the Service's VIPs; the first wins a tie. `None` while an owner or the Leases are
+    /// unknown.
     fn verdict(&self, service: &ObjectKey, vips: &[IpAddr], now: Duration) -> Option<Verdict> {
         if !self.leases.is_listed() || self.leases.is_outdated() {
             return None;

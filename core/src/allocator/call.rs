@@ -19,8 +19,8 @@ use crate::resources::request::Service;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallId(pub(super) u64);
 
-/// A call to the API server. At most one is in flight per object. Payloads are shared because the
-/// allocator compares them with the response.
+/// A call to the API server. At most one is in flight per object. Payloads are in an `Arc`, because the allocator
+/// keeps them to compare with the response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Call {
     /// Create the claim of `spec.address`, with the pool's label.

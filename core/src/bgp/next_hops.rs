@@ -173,8 +173,9 @@ pub fn router_id(own: &[IpAddr], node: &NodeName) -> Ipv4Addr {
 
 /// Chooses the home of each floating next hop, and gives each node at most one.
 ///
-/// The first round includes the nodes that are out of service, so that a drain or a failure affects no other node's
-/// address. Their addresses then go to the nodes that got none.
+/// There are two rounds. The first assigns next hops to all nodes, even drained or failed ones, so that one node's
+/// outage changes no other node's next hop. The second gives the next hops of the drained or failed nodes to working
+/// nodes that got none.
 fn homes(
     addresses: &[IpAddr],
     config: &Config,

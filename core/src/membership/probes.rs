@@ -31,8 +31,10 @@ impl Membership {
         }
     }
 
-    /// Notes that a member must reply to the next message at once. If the member has not replied to an earlier one,
-    /// its UDP packets may be blocked, so a broadcast probe asks it to send Ethernet frames too.
+    /// Notes that this node is about to send a member a message that needs an immediate reply.
+    ///
+    /// If an earlier reply is still missing, UDP may be blocked between the two. Gossip can also travel in raw
+    /// Ethernet frames, and a broadcast probe asks the member to use those too.
     pub(crate) fn expect_reply(&mut self, from: &NodeName, now: Time) {
         if self.roster.get(from).is_none() {
             return;

@@ -4,6 +4,9 @@
 //! *grace periods*: one for a *stall*, in which only the speaker is silent, and one for a *pause*, in which the whole
 //! node is. It asks for the second only if it has paused before. `ownership::election::waits` applies the periods.
 //!
+//! To tell the two apart, the peers send ARP or NDP requests for the silent node's own address. A running kernel
+//! answers those even if the speaker does not. A *boot* is one run of a speaker.
+//!
 //! A VM's clock may not show a pause, so the peers report it. For example, a snapshot freezes n1 for 2 s:
 //!
 //! 1. n2 suspects n1, and probes its kernel by ARP. No reply comes, and n1 is marked down.
@@ -58,7 +61,8 @@ pub(super) struct Grace {
     links_changed_at: Time,
     /// When this node's last pause is forgotten.
     remembers_pause_until: Option<Time>,
-    /// The age of a pause that the driver has yet to store.
+    /// How long ago a newly reported pause began, until the driver fetches it. The pause is stored in the NodeState,
+    /// so that it survives a restart of the speaker.
     new_pause: Option<Duration>,
     peers: BTreeMap<NodeName, Peer>,
     /// The ARP and NDP requests to send to peers' kernels.
@@ -93,7 +97,8 @@ struct Peer {
     boot: Boot,
     presence: Presence,
     periods: Periods,
-    /// Whether `periods` came from an earlier boot of the peer, whose VIPs may still be waiting.
+    /// The peer has restarted, and has not asked for grace periods since. Its old `periods` still apply, because the
+    /// election may still be waiting for it before moving its VIPs.
     has_inherited_periods: bool,
     probe: Option<KernelProbe>,
     /// The summary of the other fields that the election gets.
@@ -109,7 +114,8 @@ enum Presence {
     /// The peer was marked down without having left.
     TimedOut {
         at: Time,
-        /// Since when its kernel has been silent, if it has. That silence was a pause if the same boot returns.
+        /// When the peer's kernel fell silent. If the same boot returns, the silence may be reported as a pause.
+        /// `None` if the kernel answered or was not probed, or if this node's own network may have been at fault.
         silent_since: Option<Time>,
     },
 }
@@ -245,8 +251,8 @@ impl Grace {
 
     /// Whether a peer's timeout may be this node's own fault: it has not just heard any other peer either.
     ///
-    /// Hearing nobody is suspicious if a third node should have been heard. In a cluster of two, this node suspects
-    /// itself only if it has paused before.
+    /// With three or more nodes, a third node should have been heard. In a cluster of two there is no such evidence,
+    /// so this node doubts itself only if it has paused before.
     fn may_be_isolated(&self, now: Time, lost_peer: &NodeName, membership: &Membership) -> bool {
         if !self.is_enabled {
             return false;
@@ -273,9 +279,11 @@ impl Grace {
             // A link changed during the silence, so this node was unplugged rather than paused.
             return;
         }
-        // Several peers report the same pause. The reported pause began at `now - age`, and the remembered one at
-        // `until - PAUSE_MEMORY`. A report is a duplicate if its start is earlier than the remembered start plus
-        // `SAME_PAUSE`. The comparison avoids subtraction, because either start may lie before the clock's origin.
+        // Several peers report the same pause. Ignore a report unless its pause began at least `SAME_PAUSE` after the
+        // remembered one.
+        //
+        // The test is `now - age < (until - PAUSE_MEMORY) + SAME_PAUSE`. It is rearranged to avoid subtraction,
+        // because either pause may have begun before the clock's origin.
         let is_known = |until: Time| now + PAUSE_MEMORY < until + age + SAME_PAUSE;
         if self.remembers_pause_until.is_some_and(is_known) {
             return;
@@ -307,7 +315,8 @@ impl Grace {
         }
     }
 
-    /// Sends the probes that are due. Call it in every turn, after membership's timers.
+    /// Updates this node's grace periods, and queues the kernel probes that are due. Call it in every turn of the
+    /// event loop, after membership's timers.
     pub(super) fn advance(&mut self, now: Time, membership: &mut Membership, ownership: &Ownership) {
         self.remembers_pause_until.take_if(|until| *until <= now);
         if self.is_enabled {

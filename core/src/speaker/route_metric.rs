@@ -5,10 +5,12 @@
 //! For example, three nodes advertise a VIP with the metric 100, and n1 loses power. n2 and n3 advertise it again with
 //! 99, and the router stops using n1 at once. When n1 returns, it adopts 99 too.
 //!
-//! The metric never rises while any speaker runs: routers see the nodes change it one by one, and rehash flows each time.
-//! The speaker stores the metric, because the routes of a failed node can outlast a restart of all other speakers.
+//! The metric is not reset after a recovery. A router would see the nodes change it one by one, and rehash the flows
+//! each time. The metric is also stored in the NodeState, because a failed node's routes can outlast a restart of all
+//! other speakers.
 //!
-//! A *boot* is one run of a speaker. A peer's *grace period* is how long it has asked to be waited for when it falls silent.
+//! A *peer* in this module is another speaker, not a router. A *boot* is one run of a speaker. A peer's *grace
+//! period* is how long it has asked the others to wait when it falls silent.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -61,7 +63,8 @@ struct Peer {
     report: Option<Report>,
     /// The metric of the routes that a router may still have from before a failure or restart.
     stale_metric: Option<u32>,
-    /// The peer runs an older release whose routes have no metric. Routers prefer those to routes with any metric.
+    /// The peer runs an older release, which sends no MED. Routers treat a missing MED as 0, so this peer would get
+    /// all traffic if the other nodes sent one.
     is_legacy: bool,
     state: State,
 }
@@ -70,7 +73,8 @@ struct Peer {
 enum State {
     #[default]
     Working,
-    /// The peer is down, but counts as failed only from this time on.
+    /// The peer has timed out, but counts as failed only at `until`. Either this node may be the one that is cut off,
+    /// or the peer sent no MED and its routes must expire first.
     Unconfirmed {
         until: Time,
     },
@@ -184,8 +188,9 @@ impl RouteMetric {
 
     /// Lowers the metric below that of each failed peer.
     ///
-    /// That moves the peer's flows, which breaks them unless the datapath steers them all. Without the datapath, the
-    /// failure must therefore be confirmed and the peer's grace period over. With it, a false alarm is harmless.
+    /// The router then sends that peer's flows to other nodes. If the datapath steers every routed address, the flows
+    /// survive, so the metric is lowered at once. Otherwise a false alarm would break them, so this waits until the
+    /// failure is confirmed and the peer's grace period is over.
     pub(super) fn advance(&mut self, now: Time, grace_ends_at: impl Fn(&NodeName) -> Option<Time>) {
         let is_steered = self.routing.is_some_and(|routing| routing.is_protected);
         for (node, peer) in &mut self.peers {
@@ -211,8 +216,10 @@ impl RouteMetric {
 }
 
 impl Peer {
-    /// Remembers the metric of the routes that the peer leaves behind. A boot without a session has not replaced the
-    /// routes of the boot before it, so it changes nothing.
+    /// Remembers the metric of the routes that the peer leaves on the routers.
+    ///
+    /// If the peer had no session, the remembered metric stays. For example, n1 restarts, and fails before it
+    /// reconnects. The router still has the routes from before the restart.
     fn note_stale_routes(&mut self) {
         if let Some(report) = self.report.filter(|report| report.has_session) {
             self.stale_metric = report.has_routes.then_some(report.metric);

@@ -132,8 +132,8 @@ fn usable(endpoint: discovery::Endpoint, family: Option<Family>) -> Option<Endpo
     if !is_ready && !is_draining {
         return None;
     }
-    // An FQDN slice yields no address, because the API server does not check that its "names" are not loopback
-    // addresses.
+    // Take no address from an FQDN slice. The API server rejects loopback addresses in IP slices, but would accept
+    // `127.0.0.1` as a name.
     let address = if family.is_some() {
         endpoint.addresses.first().and_then(|text| text.parse().ok())
     } else {

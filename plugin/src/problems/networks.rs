@@ -90,7 +90,7 @@ fn check_preferred_route(
         let is_same_lan = all_links
             .iter()
             .any(|other| other.name == *preferred_link && other.shares_lan(link, family));
-        // Without the datapath, only the owner replies. A node with an obstacle can never become the owner.
+        // Without the datapath, only the owner replies. `obstacle` is why a node cannot become the owner.
         let never_replies = !report.settings.datapath && placement.obstacle(address, node).is_some();
         if uses_pool_gateway || is_same_lan || never_replies {
             return None;

@@ -1,4 +1,4 @@
-//! FerroLB's own workloads and pods, and the settings that the rules depend on.
+//! FerroLB's own workloads and pods, and the flags that the plugin needs to predict their decisions.
 
 use anyhow::Result;
 use ferrolb_crds::annotation::DEFAULT_LOAD_BALANCER_CLASS;

@@ -88,7 +88,8 @@ pub(crate) fn start(
         sink.clone(),
     ));
 
-    // Without the peers' reports, the proxy still steers.
+    // Each proxy publishes its state in a Lease. Steering works without the peers' Leases, so this watch does not
+    // affect readiness either.
     let optional = Readiness::new().guard("list of Leases");
     let leases =
         Watch::new(Api::namespaced(client.clone(), namespace), optional, metrics).labels(LEASE_LABEL);
@@ -98,8 +99,11 @@ pub(crate) fn start(
 
 /// While the watches fail, tests whether the API server still answers, and sends the result as [`Event::Answered`].
 ///
-/// In an outage, kube-proxy's state is as outdated as this proxy's. If only this proxy has lost its access,
-/// kube-proxy's state is better.
+/// This tells an API server outage from a lockout of this proxy, as by revoked credentials. In an outage, kube-proxy
+/// is equally outdated, so the proxy keeps steering. In a lockout, only this proxy misses changes, so it goes on
+/// standby and later leaves new flows to kube-proxy.
+///
+/// The event is `true` only in a lockout: the watches fail and the API server answers.
 async fn test_api_server(
     slices: Api<Parsed<EndpointSlice>>,
     mut watches_work: watch::Receiver<bool>,
@@ -107,8 +111,8 @@ async fn test_api_server(
 ) {
     let mut has_answered = false;
     while sink.send(Event::Answered(has_answered)).await.is_ok() {
-        // After sending `false`, block until the watches fail. After sending `true`, keep polling, so that `false`
-        // follows when they recover.
+        // Without a lockout, there is nothing to test until the watches fail. In a lockout, keep looping, so that its
+        // end is reported too.
         if !has_answered && watches_work.wait_for(|watches_work| !watches_work).await.is_err() {
             return;
         }

@@ -1,8 +1,12 @@
 //! Finds the *retained* ports: the Service ports whose flows this node tracks without having an endpoint.
 //!
-//! Such flows are connections to a pod that is no longer ready, and flows that kube-proxy set up. The node lists their
-//! ports in its Lease, so that its peers keep looking for flows here. A scan of conntrack is expensive, so it runs only
-//! while there may be such flows.
+//! A connection works only on the node that has its conntrack entry. A peer may not know which node that is, for
+//! example after it has taken over the VIP. It then *searches*: the packet visits the nodes that have an endpoint of
+//! the port. If none of them has the entry, the connection is reset.
+//!
+//! A node without an endpoint can have entries too: for connections to a pod that is no longer ready, and for flows
+//! that kube-proxy set up. It lists those ports in its Lease, so that searches also visit it. Finding them takes an
+//! expensive scan of conntrack, which therefore runs only while there may be such flows.
 //!
 //! For example, this node's only pod of a TCP port turns unready. The port counts as retained at once, and is scanned
 //! every 5 s or more. When a scan finds no open connection, the port is no longer retained, and the scans stop.
@@ -46,7 +50,8 @@ enum NewFlows {
     ToLocalPod,
     /// This node's kube-proxy may take new flows.
     ToKubeProxy,
-    /// The port has no endpoint on a live node. If kube-proxy learns of a new one first, it takes some flows.
+    /// The port has no endpoint on a live node. When a pod appears, kube-proxy may learn of it before this proxy
+    /// does, and set up some flows in the meantime.
     NoLivePod,
     /// All new flows are steered to other nodes.
     ToPeers,
@@ -61,7 +66,8 @@ enum Scan {
 }
 
 impl Retained {
-    /// Whether the flows from before this process are known.
+    /// Whether the retained ports are known after a start: the first scan has finished, or no port needs one.
+    /// Conntrack entries outlive the previous proxy process.
     pub(super) fn is_known(&self) -> bool {
         self.has_scanned || self.ports.values().all(|port| port.scan == Scan::Done)
     }
@@ -71,8 +77,8 @@ impl Retained {
         retained.map(|(frontend, _)| *frontend)
     }
 
-    /// Takes the current ports. `rules_had_lapsed` says that the rules were not in force, so kube-proxy may have taken
-    /// flows of any port.
+    /// Replaces the Service ports, and marks those that need a scan. `own` is this node's address. `rules_had_lapsed`
+    /// says that the rules were not in force for a while, so kube-proxy may have set up flows of any port.
     pub(super) fn update(
         &mut self,
         own: IpAddr,
@@ -91,7 +97,7 @@ impl Retained {
         }
     }
 
-    /// Ends and starts scans. Returns whether there is something new to publish.
+    /// Collects the result of the running scan, or starts one that is due. Returns whether the Lease needs an update.
     pub(super) fn tick(&mut self, now: Duration, backend: &mut impl Backend) -> bool {
         if let Some(started) = self.scan_started {
             let Some(found) = backend.scanned() else {
@@ -119,8 +125,8 @@ impl Retained {
         false
     }
 
-    /// Takes the ports for which a scan has found flows. Returns whether that changed anything, as the first scan
-    /// always does.
+    /// Applies the result of a scan: `found` has the ports with flows. Returns `true` after the first scan, and
+    /// whenever the retained ports change.
     fn finish_scan(&mut self, found: &BTreeSet<Frontend>) -> bool {
         let mut has_changed = !self.has_scanned;
         self.has_scanned = true;
@@ -132,8 +138,8 @@ impl Retained {
                 let may_change = port.is_retained || port.new_flows == NewFlows::ToKubeProxy;
                 port.scan = if may_change { Scan::Needed } else { Scan::Done };
             } else if port.new_flows != NewFlows::ToLocalPod && found.contains(frontend) {
-                // The port has changed during the scan, so the result can show that it has flows, but not that it has
-                // none.
+                // The port has changed during the scan, so it may have gained flows that the scan missed. Only a
+                // positive result can be trusted.
                 port.is_retained = true;
             }
             has_changed |= port.is_retained != was_retained;
@@ -162,7 +168,7 @@ impl NewFlows {
 }
 
 impl Port {
-    /// A port with a local endpoint needs no scan, because the peers look for its flows here anyway.
+    /// A port with a local endpoint needs no scan, because searches visit this node anyway.
     fn new(new_flows: NewFlows) -> Self {
         let scan = if new_flows == NewFlows::ToLocalPod {
             Scan::Done

@@ -1,5 +1,9 @@
 //! Decides which VIPs' replies go to their pool's gateway.
 //!
+//! A request may arrive on a VLAN while the node's default route uses another interface. The reply would leave by
+//! that interface, and a router may drop it. A pool's *gateway* is the VLAN's router, to which replies are sent
+//! instead.
+//!
 //! This is independent of the steering, so it also holds for Services that kube-proxy serves. A gateway is used only
 //! while it answers ARP or NDP, so a wrong one leaves the replies on the node's own routes.
 //!
@@ -15,7 +19,8 @@ use ferrolb_runtime::netfilter::octets;
 
 use super::{Host, Interface};
 
-/// How long a gateway may be unresolved before it counts as silent. The kernel also drops the entries of working ones.
+/// How long a gateway may be unresolved before it counts as silent. A short gap means nothing, because the kernel
+/// also evicts the neighbor entries of working gateways.
 const SILENT_AFTER: Duration = Duration::from_secs(4);
 
 /// The most gateways that a node can use, because packet marks have five bits for an exit's number.

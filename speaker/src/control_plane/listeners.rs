@@ -19,6 +19,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 const TCP_LISTEN: &str = "0A";
 
 /// Checks without blocking whether another host accepts connections to given ports of the VIP.
+///
+/// In a migration, this shows whether HAProxy still serves the VIP on a node whose speaker has fallen silent.
 #[derive(Default)]
 pub(super) struct Probe {
     sockets: Vec<Socket>,

@@ -2,6 +2,10 @@
 //!
 //! Each update has three steps. [`Vip::observe`] collects the facts, the `policy` module decides on a [`Handling`],
 //! and [`Vip::deliver`] turns that into nftables rules that translate the control plane VIP to the node's address.
+//!
+//! A migration from kube-vip or keepalived (`--take-over`) needs more care. Those programs put the VIP on an
+//! interface of one node, the *legacy owner*. A program such as HAProxy may listen there on the VIP itself.
+//! Translation would cut its ports off, so they stay *unmapped*, and work only on the legacy owner.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -26,13 +30,15 @@ use crate::netlink::Interfaces;
 pub(super) struct Vip {
     address: IpAddr,
     table: Table,
-    /// Detects a host firewall that accepts every translated connection, which the rules must work around.
+    /// Detects a host firewall that accepts every translated connection, as firewalld does. That would expose all the
+    /// node's ports at the VIP, so the rules then let the firewall judge each client before they translate.
     firewall: Firewall,
     link: Option<Link>,
     /// The ports on which another program listens on the VIP itself, and which the rules do not map to the API
     /// server.
     unmapped: BTreeSet<u16>,
-    /// Checks whether a silent node, on which kube-vip or keepalived had the VIP, still serves the unmapped ports.
+    /// Connects to the unmapped ports while the legacy owner's speaker is gone. HAProxy may still run there, and this
+    /// node must not take the VIP from it.
     legacy_owner_probe: Option<listeners::Probe>,
     /// Another host that the election found using the VIP.
     conflicting_host: Option<MacAddress>,
@@ -114,7 +120,8 @@ impl Vip {
         } else {
             self.legacy_owner_probe = None;
         }
-        // The policy has stopped keeping the connections of the VIP's previous owner.
+        // After a takeover, this node relays the previous owner's connections to it, in case it has only paused.
+        // `abandoned` is set once, when the policy gives up on that node.
         if let Some(node) = &handling.abandoned {
             tracing::warn!(
                 event = "previous_owner_gone",

@@ -31,7 +31,10 @@ pub(in crate::reconciler) struct View<'a> {
     external: BTreeSet<&'a str>,
 }
 
-/// The addresses of a pool that share their BGP state.
+/// A group of addresses to which the same BGPAdvertisements apply, so that its BGP state is computed only once.
+///
+/// Advertisements without Service selectors apply to a whole pool, and together form one scope per IP family. An
+/// advertisement with Service selectors applies to only some addresses, so it forms a scope of its own.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Scope<'a> {
     family: Family,
@@ -121,8 +124,8 @@ impl<'a> View<'a> {
             Coverage::Advertised => Some(true),
             Coverage::Uncovered | Coverage::Down => Some(false),
         };
-        // Any live speaker removes a dead owner from the claim, so the owner is stale only if all speakers are down.
-        // While the state of the speakers is unknown, keep the conclusion that the claim already has.
+        // The claim may name an owner that has died. Any live speaker would remove it, so this matters only if all
+        // speakers are down. While that is unknown, keep what the claim's condition says.
         let was_down = stored == Some(Unannounced::NoSpeakerReady);
         let is_stale = claim.has_owner && self.cache.speakers_down.unwrap_or(was_down);
         node.outage = is_stale.then_some(Reason::SpeakerDown);
@@ -151,18 +154,19 @@ impl<'a> View<'a> {
         Some((&cached.claim, self.stored_reason(&key)))
     }
 
-    /// Whether a speaker has written an owner or a cause.
+    /// Whether a speaker has dealt with the address: the claim's status has an owner, a conflict, or a speaker's
+    /// reason for not announcing it.
     pub(super) fn is_reported(&self, address: IpAddr) -> bool {
         self.lookup(address).is_some_and(|(claim, stored)| {
             claim.has_owner || claim.conflict.is_some() || stored.is_some_and(Unannounced::is_from_speaker)
         })
     }
 
-    /// The best coverage among the advertisements that select the claim's Services, and those that apply to all.
+    /// The BGP state of a claim's address. The address can be in several scopes, and the best state counts.
     fn coverage(&self, claim: &Claim) -> Coverage {
         let pool = claim.spec.pool.as_ref().map_or("", |pool| pool.as_str());
-        // The claim lists, for each of its Services, the advertisements that select that Service. `bgp_name` gives
-        // `None` for a layer 2 entry, which only repeats the scope that applies to all Services.
+        // The claim lists the advertisements that select each of its Services. Look up their scopes, and the
+        // pool-wide scope `None`. A layer 2 entry also maps to `None`, which is a harmless duplicate.
         let listed = claim
             .spec
             .holders

@@ -1,7 +1,7 @@
 //! Queues Services for a new decision, including pending Services that a change may unblock.
 //!
-//! Only as many pending Services are requeued as can be served, oldest first. If one does not take
-//! the address, the next is requeued.
+//! A *decision* gives one Service its addresses, or refuses it. A refused Service is *pending*, and waits until a
+//! change requeues it. Only as many pending Services are requeued as can be served, oldest first.
 //!
 //! A pending Service is indexed by its *needs*, the things that it waits for: a specific address, an address from
 //! a certain pool, one from any *open* pool (a pool that admits every Service), or an address to share
@@ -51,8 +51,9 @@ impl Ipam {
         };
         let is_unclaimed =
             |address: &IpAddr| self.table.get(*address).is_none() && self.table.pool_of(*address).is_some();
-        // The stronger its right to an address, the earlier a Service is decided: a claim names it, its status has
-        // an address, its former (recorded) address is free, or it asks for a specific one.
+        // Services with a stronger right to an address are decided first. The strongest right is a claim that lists
+        // the Service. Next comes an address in its status, then a free address that it had before (a recorded one),
+        // and then a request for a specific address.
         let priority = if self.table.addresses_of(key).any(is_listed_in_claim) {
             Priority::Holding
         } else if entry
@@ -160,8 +161,9 @@ impl Ipam {
         }
     }
 
-    /// Requeues the pending Services whose condition blames a quota that now has room, or does not mention a
-    /// quota that is now used up.
+    /// Keeps the conditions of a namespace's pending Services accurate. A condition says whether the pool's quota is
+    /// in the way. If that has changed since the Service's last decision, the Service is requeued to get a new
+    /// message.
     pub(super) fn refresh_quota_refusals(&mut self, pool: &PoolName, namespace: &str) {
         let is_wrong = |key: &&ServiceKey| {
             self.services.get(key).is_some_and(|entry| {
@@ -181,14 +183,15 @@ impl Ipam {
         }
     }
 
-    /// Requeues the oldest Service of each sharing need with this key that may now be met.
+    /// Handles a change to the addresses with this sharing key. Pending Services with identical sharing needs wait in
+    /// one list. This requeues the oldest Service of each list whose need may now be met.
     fn requeue_sharers(&mut self, key: &str) {
         let servable = self.pending.joins(key).filter(|join| self.may_serve(join));
         self.requeue_oldest(servable.cloned().collect());
     }
 
-    /// Like [`Self::requeue_sharers`], for dual-stack Services that may now take a free address of one family from
-    /// the pool, and share an address of the other family.
+    /// Like [`Self::requeue_sharers`], after a change to a pool's free addresses. For example, a dual-stack Service
+    /// can share an IPv4 address, but has been waiting for a free IPv6 address.
     fn requeue_dual_stack_sharers(&mut self, pool: &PoolName) {
         let is_concerned = |join: &&Join| self.may_use_pool(pool, join) && self.may_serve(join);
         let servable = self.pending.joins_of_both().filter(is_concerned);
@@ -244,13 +247,17 @@ impl Ipam {
                 Family::V4 => free_v4,
                 Family::V6 => free_v6,
             };
+            // `related` has the addresses that the Service already holds or may take back.
             let has_own_address = join.related.iter().any(|address| Family::of(*address) == *family);
             free > 0 || has_own_address || can_share(family)
         })
     }
 
-    /// Requeues the next Service with a need that another Service has just stopped waiting for. Marking a pool or
-    /// sharing key dirty does so indirectly, through the next call of [`Self::requeue_unblocked`].
+    /// Gives the next pending Service its chance after another has stopped waiting for `need`. That one may have left
+    /// the free address unused.
+    ///
+    /// For a pool or a sharing key, this only marks it dirty. The next [`Self::requeue_unblocked`] does the
+    /// requeuing.
     pub(super) fn requeue_next(&mut self, need: &Need) {
         match need {
             // All Services that wait for one address are requeued together.

@@ -3,8 +3,10 @@
 //! Addresses change through [`AddressTable::update`], which maintains the derived data incrementally.
 //! Only a pool change requires a full scan.
 //!
-//! An address's *charge* names the pool counter that it counts toward. Its *offer* states the terms on which another
-//! Service may share it. Its *summary* holds both, and everything else that the derived data depends on.
+//! To see what an update has changed, the table takes a *summary* of the address before and after it. The summary has
+//! everything that the derived data depends on. That includes the *charge*: the pool and the counter, such as
+//! "assigned", under which the address is counted. It also includes the *offer*: the terms on which another Service
+//! may share the address.
 //!
 //! For example, an update makes a Service the first *holder* of a free address, which allocates the address to
 //! it. The table compares the summaries from before and after, takes the address off the free list, and counts it
@@ -48,7 +50,8 @@ pub(crate) struct AddressTable {
     layout: Layout,
     states: Registry<IpAddr, AddressState>,
     in_status: StatusIndex,
-    /// The addresses that are withheld from automatic allocation.
+    /// The addresses that automatic allocation must skip even without a claim, such as one that a pending Service
+    /// requests.
     withheld: WithheldAddresses,
     /// The Services that have each address in `spec.externalIPs`.
     external: BTreeMap<IpAddr, SmallSet<ServiceKey>>,
@@ -56,7 +59,7 @@ pub(crate) struct AddressTable {
     excluded: BTreeSet<(IpAddr, Exclusion)>,
     /// The addresses that each Service holds or held last.
     by_service: ByService,
-    /// The addresses that are reserved for each Service.
+    /// The addresses that an AddressClaim reserves for each Service.
     reservations: ByService,
     /// Each pool's free list and counters.
     inventories: BTreeMap<PoolName, Inventory>,
@@ -151,7 +154,8 @@ impl AddressTable {
     ) {
         let either: SmallSet<IpAddr> = before.iter().chain(after).copied().collect();
         for address in &either {
-            // Statuses rarely affect an allocated address's summary, so compare summaries only where they can.
+            // Skip the comparison for an address that is allocated and cannot be shared. Its summary does not depend
+            // on any Service's status.
             let may_matter = self.depends_on_status(*address);
             let summary = may_matter.then(|| self.summary(*address));
             if after.contains(address) {
@@ -209,8 +213,10 @@ impl AddressTable {
         result
     }
 
-    /// Pins an address in use, which keeps it in the table even without holders or a claim, or unpins it. Returns
-    /// whether the address became free.
+    /// Pins or unpins an address in use. Returns whether it became free.
+    ///
+    /// An address is pinned while it is uncertain whether its claim exists on the API server. It then stays in use
+    /// even without holders or a known claim.
     pub(crate) fn set_pinned(&mut self, address: IpAddr, is_pinned: bool) -> bool {
         let Some(state) = self.states.get_mut(&address) else {
             return false;
@@ -224,8 +230,10 @@ impl AddressTable {
         is_free
     }
 
-    /// The pool that contains an address. An allocated address also stays in its pool while that pool has an invalid
-    /// entry that may have been meant to cover it.
+    /// The pool that contains an address.
+    ///
+    /// A typo in a pool must not take addresses from Services. An allocated address therefore stays in its pool if an
+    /// invalid entry there may have been meant to cover it.
     pub(crate) fn pool_of(&self, address: IpAddr) -> Option<&PoolName> {
         if let Some(pool) = self.layout.pool_of(address) {
             return Some(pool);

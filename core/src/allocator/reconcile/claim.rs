@@ -3,8 +3,9 @@
 //! The write order prevents double allocation: an address enters a Service's status only after the
 //! claim lists the Service, and the claim drops the Service only after the address left its status.
 //!
-//! A write that timed out, or one from a previous leader, may still arrive at the API server. A claim is *fenced*
-//! once a newer write of ours has been applied, because such a delayed write then fails its version check.
+//! A write that timed out, or one from a previous leader, may still arrive at the API server. It could release a
+//! claim whose address a Service has just been given. The controller therefore first *fences* the claim by writing to
+//! it. That changes the resource version, so the delayed write fails its version check.
 //!
 //! For example, the creation of a claim times out. The next reconcile reads the claim, and finds that it exists.
 //! The one after that updates its timestamp to fence it. Only then may the address enter the Service's status.
@@ -12,6 +13,11 @@
 //! A *holder* is a Service that an address is allocated to. `state.holders` has the holders that the allocator
 //! has decided on, and this module makes `claim.spec.holders` match. The `gate` tells when a former holder may be
 //! dropped.
+//!
+//! A replica can lose the leadership unawares while its watches have stalled. It then does not know the newest
+//! Services, and would take their claims for unused. The sign of this is a direct read that returns a version of a
+//! claim which the watch has not delivered (`is_ahead_of_watch`). That claim is not released until the watch catches
+//! up.
 
 pub(crate) mod events;
 mod held;
@@ -47,7 +53,7 @@ pub(crate) struct ClaimReconciler {
     /// The API server's message for a rejected call, until a call succeeds.
     rejections: BTreeMap<IpAddr, String>,
     /// Deleted claims, whose late watch events are ignored. An entry is removed when the watch reports
-    /// the deletion or a successor.
+    /// the deletion, or a new claim for the same address.
     tombstones: BTreeMap<IpAddr, Uid>,
 }
 
@@ -149,8 +155,8 @@ impl ClaimReconciler {
         }
     }
 
-    /// Takes over a claim at startup. Nothing records which Events the previous leader published, so a
-    /// reservation outside its pool is assumed to have been reported.
+    /// Avoids repeating a warning after a change of leader. A claim that reserves an address outside its pool gets
+    /// one Event. If it does so already at startup, the previous leader is assumed to have published that Event.
     pub(crate) fn adopt_at_startup(&mut self, address: IpAddr, table: &AddressTable) {
         if events::misplaced(table, address).is_some() {
             self.progress.get_or_default(&address).is_misplaced = true;
@@ -279,9 +285,9 @@ fn staying_holders(
         if state.holders.contains_key(key) {
             continue;
         }
-        // Keep every holder while the watch lags, because this replica may be a deposed leader. Otherwise a holder
-        // leaves once the address is out of its status (`may_begin_release`) and the Service needs no more cleanup
-        // (`may_end_release`).
+        // A former holder leaves once the address is out of its status (`may_begin_release`) and it needs no more
+        // cleanup (`may_end_release`). While the watch lags, this replica's view of the Services may be outdated, so
+        // all stay.
         let may_leave = !progress.is_ahead_of_watch
             && gate.may_begin_release(cx, key, address)
             && gate.may_end_release(cx, key, address);

@@ -1,6 +1,9 @@
 //! Fetches cluster state from a peer while this speaker's watches are incomplete or failing, and serves it to others.
 //!
-//! The speaker downloads a snapshot from one live peer and then polls it for changes. Interfaces are always local.
+//! The election needs the Nodes, claims, pools and endpoints. The *local* state comes from this speaker's own
+//! watches. If they do not work, the speaker downloads a *snapshot* from one live peer, the *server*, and polls it
+//! for changes. The *adopted* state is whichever of the two the election uses. This node's interfaces never come from
+//! a snapshot.
 //!
 //! | Local watches | State in use |
 //! |---|---|
@@ -8,13 +11,14 @@
 //! | Not listed yet | Any peer's, preferably one with working watches |
 //! | Failing | Local, until a peer with working watches has different state |
 //!
-//! If no speaker has working watches, the last snapshot stays in use unless the local claim watch still delivers.
+//! If every speaker's watches are failing, the last snapshot stays in use. There is one exception: a speaker whose
+//! own claims have changed since then returns to its local state. Its claim watch evidently works.
 //!
 //! For example, n2 restarts while the API server is down. After 50 ms without its own lists, it downloads n1's snapshot
 //! and joins the election. It polls n1 every 2 s, and drops the snapshot when its own watches work. In the released
 //! message names, *facts* are the cluster state.
 //!
-//! Each peer's gossiped *profile* says whether its own watches work (`follows_api`).
+//! A peer's *profile* is the description of itself that it gossips. Its `follows_api` says whether its watches work.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,10 +39,10 @@ use crate::time::Time;
 const STARTUP_DELAY: Duration = Duration::from_millis(50);
 /// The interval for polling the peer, or looking for one.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a speaker keeps its snapshot once all its own lists have arrived except the EndpointSlices. If those can
-/// never be listed, the limit stops the speakers from copying old state from each other forever.
+/// How long a speaker keeps its snapshot while only its own list of EndpointSlices is missing. That list may fail
+/// permanently on all nodes. Without a limit, the speakers would then copy old state from each other forever.
 const ENDPOINTS_TIMEOUT: Duration = Duration::from_secs(10);
-/// How many requests may go unanswered before another peer is tried. They take about 1 s.
+/// How many requests may go unanswered before another peer is tried. Together they take about 1 s.
 const MAX_RETRIES: u32 = 10;
 
 /// The client and server of state transfer.
@@ -103,9 +107,11 @@ impl StateTransfer {
         self.unreadable.take()
     }
 
-    /// Returns the state to use after the local state changed; `None` while neither the watches nor a peer have
-    /// supplied a complete one. Local state is `complete` once it has been listed, and `is_outdated` while a watch is
-    /// failing.
+    /// Returns the state that the election should adopt after the local state changed. `None` until the watches or a
+    /// peer have supplied a complete state.
+    ///
+    /// The local state is `complete` once its initial lists have arrived, not counting the EndpointSlices. It
+    /// `is_outdated` while a watch is failing.
     pub(crate) fn select_state(
         &mut self,
         now: Time,

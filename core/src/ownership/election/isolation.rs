@@ -3,20 +3,28 @@
 //! Each owner gossips a *record* for its VIP. Of two records, the higher *epoch* wins, which grows with each change of
 //! owner. Then the lower *slot* wins: the node's position in the takeover order, normally 0 to 8.
 //!
-//! A node that hears no peer cannot tell a blocked switch port from dead peers, so it takes over at a higher epoch
-//! either way. It decides which it was when it hears a peer again, before it sends its records. If it was isolated, it
-//! *rejoins*: for a short time, it *demotes* the records that it created alone, by publishing them at their previous
-//! epoch and with a slot that loses every tie. Peers compare records as usual.
+//! A node that hears no peer cannot tell a blocked switch port from dead peers. It takes over their VIPs either way,
+//! at a higher epoch. If its port was blocked, those records would later beat the owners that served the clients all
+//! along.
+//!
+//! The node therefore judges the silence at its next *contact*, a message or membership event from any peer. If it
+//! was isolated, it *rejoins*: for a short time, it *demotes* the records that it created alone. A demoted record has
+//! the VIP's previous epoch and a slot that loses every tie. Peers compare records as usual.
 //!
 //! For example, n1 owns a VIP at epoch 4. n3's port is blocked, so n3 loses both n1 and n2, and takes the VIP at epoch 5.
 //! When the port opens, n3 publishes epoch 4 and slot 10, loses to n1, and the VIP stays where its clients are.
 //!
-//! A node concludes that it was isolated if no client resolved a VIP meanwhile, and it either lost several peers at
-//! once, or started or regained its link after it last heard one. If all nodes were isolated, former owners win. If
-//! both sides of a partition have several nodes, the last takeover wins.
+//! A client's ARP or NDP request during the silence proves that the node was not isolated. Without that proof, either
+//! of two signs indicates isolation. One is that the node lost several peers at once. The other is that its speaker
+//! started, or its link came up, during the silence.
 //!
-//! In a cluster of two, neither node can tell which was isolated. Each *bids* instead: it raises its epochs, and by more
-//! if it has better evidence that it should be the owner.
+//! If all nodes were isolated, all demote their records, and the former owners win. If both sides of a partition have
+//! several nodes, none demotes, and the last takeover wins.
+//!
+//! In a cluster of two, losing the only peer does not show which node was isolated. Each node *bids* instead: it
+//! raises the epoch by 2 if it is the former owner, and by 4 if clients reached it. For example, n1 owns a VIP
+//! at epoch 4, and n2 takes it at 5. When they meet again, n1 bids 6 and wins. Had clients reached only n2, n2 would
+//! win with 9.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -47,8 +55,8 @@ const SERVING_BID: u64 = 2 * FORMER_OWNER_BID;
 /// loss rarely explains three missing ones in a row.
 const CUT_OFF_AFTER: Duration = Duration::from_millis(1_400);
 
-/// How long before a contact a client's request must have arrived to prove that this node was not isolated. When a
-/// port opens, requests can arrive earlier than the first gossip.
+/// When a blocked port opens, a client's request can arrive before the first gossip. A request therefore disproves an
+/// isolation only if it came at least this long before the contact.
 const GOSSIP_DELAY: Duration = Duration::from_secs(2);
 
 /// How long records stay demoted after the latest peer appeared, if some Node is still missing. Membership finds a
@@ -74,7 +82,7 @@ pub(crate) struct Isolation {
     is_suspected: bool,
     /// The first client request received without a live peer.
     served_at: Option<Time>,
-    /// The end of the last stall.
+    /// When this process last resumed after a stall, in which it could not hear its peers.
     stalled_until: Time,
     /// The VIPs that this node took, or whose epoch it raised, since the last contact. During a rejoin, the demoted
     /// VIPs.
@@ -185,7 +193,7 @@ pub(crate) struct Contact<'a> {
     peers_before: usize,
     /// The peer was live already.
     was_live: bool,
-    /// The peer's instance is new to this node.
+    /// The peer's speaker has restarted, or has never been heard before.
     has_restarted: bool,
 }
 
@@ -227,7 +235,7 @@ impl Isolation {
         self.stalled_until = now;
     }
 
-    /// Records that this node takes or keeps a VIP at a higher epoch without an offer from its owner.
+    /// Records that this node raises a VIP's epoch on its own, outside a handover. A demotion returns to `previous`.
     pub(crate) fn note_raise(&mut self, vip: IpAddr, previous: PreviousOwnership) {
         if !self.is_rejoining() {
             self.raised.entry(vip).or_insert(previous);
@@ -339,13 +347,16 @@ impl Isolation {
             && self.raised.get(&vip).is_some_and(|previous| !previous.was_own)
     }
 
-    /// Whether this node must not take the VIPs that a peer lost, because its port may be about to open.
+    /// Whether this node must wait before taking more VIPs from `peer`. The peer has not been heard during this
+    /// rejoin, but may be alive behind a switch port that is about to open.
     pub(crate) fn awaits(&self, peer: &NodeName) -> bool {
         matches!(self.phase(), Some(Phase::ExpectingOwners { met }) if !met.contains(peer))
     }
 
-    /// The epoch and state to gossip for a VIP: the given ones, unless its record is demoted. Giving the VIP up, to a
-    /// peer (`Silent`) or without a successor (`Released`), ends its demotion.
+    /// The epoch and state to gossip for a VIP. They differ from the arguments only while the record is demoted.
+    ///
+    /// The demotion ends when this node gives the VIP up, either to a peer (`Silent`) or without a successor
+    /// (`Released`).
     pub(crate) fn entry_to_publish(
         &mut self,
         vip: IpAddr,

@@ -103,6 +103,7 @@ impl Ownership {
         let Some(owned) = self.vips.owned(vip) else {
             return;
         };
+        // Ignore a check of another epoch's ownership, or of a VIP that this node answers for on no link.
         if owned.term.epoch != checked.epoch || owned.answering().is_empty() {
             return;
         }

@@ -1,17 +1,23 @@
 //! The rules about other nodes: forwarding to them, answering their liveness probes, and delegating to them.
 //!
-//! Every proxy sends heartbeats to its own rules and to its peers'. `Hear` records one, and `Heard` matches until it
-//! expires. Rules that hear none from their own proxy are on *standby*: they may be outdated, and the node's pods may
-//! have stopped. They then *delegate*: they pass clients' packets to a peer that they do hear, which steers them.
+//! Peers test a node with *liveness probes*, which its rules answer inside the kernel. In a hang or a shutdown, the
+//! kernel outlives the proxy and the pods, so an answer does not prove that they run. Every proxy therefore also
+//! sends *proxy heartbeats* to its own rules and to its peers' rules. `Hear` records one, and `Heard` matches until
+//! the record expires.
+//!
+//! Rules that no longer hear their own proxy are on *standby*. A stopped proxy cannot warn its peers, so its rules
+//! do: they normally drop the peers' proxy heartbeats, but on standby they send them back. They also *delegate*: they
+//! pass clients' packets to a peer whose proxy they do hear, because their own list of pods may be outdated.
 //!
 //! Each rule runs from left to right until a statement does not match. `Select(Set::Ids)` matches only a packet from a
 //! peer's address, and selects that peer as the target of `SEND`.
 //!
-//! For example, n1's proxy crashes. Its rules still answer liveness probes, so its connections stay open. They now also
-//! answer heartbeats, which tells n2 to avoid n1's pods, and they delegate new flows to n2.
+//! For example, n1's proxy crashes. n1's rules still answer liveness probes, so its connections stay open. n2 gets
+//! its own proxy heartbeats back, and avoids n1's pods. n1's rules delegate new flows to n2.
 //!
-//! The rules forward with nftables' `dup`, or with xtables' TEE on kernels without it. A *permit* is an expiring set
-//! that the proxy renews; without it, the rules stop steering.
+//! The rules forward with nftables' `dup`, or with xtables' TEE on kernels without it. They steer only while they
+//! have a *permit*, a set element that expires unless the proxy renews it. There is one permit for new flows, and one
+//! for established connections.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -61,7 +67,8 @@ fn forward_to(node: IpAddr, forwarding: Forwarding) -> Vec<Rule> {
     }
 }
 
-/// Handles the packets to the probe port: trials, which imitate clients, liveness probes and heartbeats.
+/// Handles the packets to the probe port: liveness probes, proxy heartbeats, and trials (probes that imitate
+/// clients).
 fn probe_port(steering: Steering<'_>, forwarding: Forwarding) -> Vec<Rule> {
     let host = steering.host;
     let own = SocketAddr::new(host.address, host.probe_port);
@@ -70,7 +77,7 @@ fn probe_port(steering: Steering<'_>, forwarding: Forwarding) -> Vec<Rule> {
         // Drop all other TCP packets to a VIP's probe port. A trial leaves a conntrack entry from a real client's
         // address to a pod, through which that client could otherwise connect.
         vec![TCP, In(Set::Vips), In(ESTABLISHED_PERMIT), DROP],
-        // Liveness probes and heartbeats have a TTL of 255, which no routed packet has (RFC 5082).
+        // Liveness probes and proxy heartbeats have a TTL of 255, which no routed packet has (RFC 5082).
         vec![NotTtl(u8::MAX..=u8::MAX), RETURN],
         // Remember the peer's MAC address, which identifies the packets that it forwards.
         [vec![UDP], LEARN_SENDER.into()].concat(),
@@ -95,9 +102,10 @@ fn liveness_probes(own: SocketAddr, forwarding: Forwarding) -> Vec<Rule> {
     rules
 }
 
-/// Records heartbeats, and answers them only on standby. A heartbeat gives its sender's state, from worst to best:
-/// `Standby` (not serving), `Serving`, or `Current` (serving, with working API watches). `HeartbeatTo` matches the
-/// given state and all better ones, so `Standby` matches every heartbeat.
+/// Records proxy heartbeats, and sends them back if this node is on standby.
+///
+/// Each gives its sender's state, from worst to best: `Standby` (not serving), `Serving`, or `Current` (serving, with
+/// working API watches). `HeartbeatTo` matches the given state and all better ones, so `Standby` matches them all.
 fn heartbeats(steering: Steering<'_>, own: SocketAddr, forwarding: Forwarding) -> Vec<Rule> {
     let host = steering.host;
     let hear = |node| Hear(node, host.heartbeat_timeout);
@@ -109,8 +117,9 @@ fn heartbeats(steering: Steering<'_>, own: SocketAddr, forwarding: Forwarding) -
             hear(node),
         ]);
     }
-    // Record the heartbeats of all current peers under one dummy address. `Select` followed by `Deselect` only
-    // tests that the sender is a peer.
+    // A proxy whose watches fail needs to know whether any peer's watches work, which rules out an API server outage.
+    // It does not matter which peer, so all share one record under a dummy address. `Select` followed by `Deselect`
+    // only tests that the sender is a peer.
     let any_current_peer = dummy_address(Family::of(host.address));
     rules.extend([
         vec![
@@ -129,7 +138,8 @@ fn heartbeats(steering: Steering<'_>, own: SocketAddr, forwarding: Forwarding) -
     rules
 }
 
-/// Sends a matching packet back to its sender. TEE's next hop is a constant, so it needs the sender's chain.
+/// Sends a matching packet back to its sender. A TEE rule can only send to a fixed address. With TEE, the packet
+/// therefore goes through the chain that forwards to that peer.
 fn answer_if(condition: Rule, own: SocketAddr, forwarding: Forwarding) -> Rule {
     let answer = match forwarding {
         Forwarding::Dup => vec![Reflect(own), Prioritize, ForwardToDestination],
@@ -138,8 +148,8 @@ fn answer_if(condition: Rule, own: SocketAddr, forwarding: Forwarding) -> Rule {
     [condition, answer].concat()
 }
 
-/// Accepts an ICMP error about a liveness probe from a node, and drops it from any other sender. The proxy takes
-/// such an error to mean that the probed peer has no rules.
+/// Filters the ICMP errors about this node's liveness probes. The proxy takes such an error to mean that the probed
+/// peer has no rules, so only a node may send one.
 fn refusal() -> Vec<Rule> {
     vec![
         vec![Select(Set::Ids), Deselect, RETURN],
@@ -147,7 +157,8 @@ fn refusal() -> Vec<Rule> {
     ]
 }
 
-/// Passes a client's packet to the first peer whose heartbeats are heard. Without one, the chain returns to its caller.
+/// Passes a client's packet to the first peer whose proxy heartbeats arrive. If there is no such peer, the chain
+/// returns to its caller.
 fn delegate(peers: &[IpAddr]) -> Vec<Rule> {
     let mut rules = vec![
         // The TTL shows whether a peer has already forwarded the packet. Delegating it again could make it loop.
@@ -155,7 +166,7 @@ fn delegate(peers: &[IpAddr]) -> Vec<Rule> {
         // This node's own kube-proxy serves the ports that have fallen back.
         vec![In(Set::Fallbacks), RETURN],
     ];
-    // A flow that is recorded on a working peer needs no detour.
+    // If the flow's node is already known and its proxy serves, let the caller send the packet straight there.
     for &peer in peers {
         rules.push(vec![Selected(peer), Heard(peer), RETURN]);
     }

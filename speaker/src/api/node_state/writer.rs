@@ -77,8 +77,8 @@ impl Desired {
 pub(super) struct Writer {
     api: Api<NodeState>,
     node: String,
-    /// The last write and the resource version that it produced. An older CRD or a webhook may have changed the
-    /// object, and writing it again would not help.
+    /// The last write and the resource version that it produced. The stored object can differ from what was sent,
+    /// because an older CRD prunes fields or a webhook edits them. Remembering the write avoids repeating it forever.
     written: Option<(Desired, Option<String>)>,
     bucket_full_at: Instant,
     /// The bucket for changed IPv6 prefixes. Services are unreachable until a new prefix is written, so other

@@ -1,9 +1,13 @@
 //! Keeps a starting speaker unready until its BGP sessions are up, so that a rolling upgrade does not stop the next
 //! node's speaker too early.
 //!
-//! Every session gets a few seconds to send its routes. After that, the speaker waits only for a session that its
-//! predecessor on this node had, and only while other nodes have one to lose. So a router that is not configured yet,
-//! or is down for all nodes, blocks nothing. Once ready, the speaker stays ready.
+//! A *peer* in this module is a router (a BGPPeer), and *ready* is the pod's readiness. Every session gets 5 s to
+//! send its routes. After that, the speaker keeps waiting for a session only if two things hold. The previous speaker
+//! on this node had the session, so the upgrade may have broken it. And another node still has a session, which the
+//! upgrade could break next.
+//!
+//! A router that is not configured yet, or is down for all nodes, therefore blocks nothing. Once ready, the speaker
+//! stays ready.
 //!
 //! For example, an upgrade breaks the session of n1, while n2 still has its own. The new speaker on n1 stays
 //! unready, so the rollout stops before it reaches n2. Each speaker lists its sessions in its NodeState object.
@@ -47,7 +51,8 @@ pub(super) struct Startup {
     /// Empty at first. The first change brings the list of peers.
     pub(super) snapshot: watch::Receiver<Arc<Snapshot>>,
     pub(super) statuses: watch::Receiver<Statuses>,
-    /// Only read here. Holding a receiver would make the protocol thread update the members even without BGP.
+    /// The running speakers. This is a `Sender` although it is only read: the protocol thread updates the list
+    /// whenever a receiver exists, which is wasted work without BGP.
     pub(super) members: watch::Sender<Members>,
 }
 
@@ -85,7 +90,8 @@ impl Startup {
         }
     }
 
-    /// Waits until the session with each peer is restored, or no longer worth stopping an upgrade for.
+    /// Waits until the sessions with these routers are restored. Gives up on a router once no other node has a
+    /// session that the upgrade could break.
     async fn restore(&mut self, mut peers: BTreeSet<String>) {
         let mut logged = BTreeSet::new();
         loop {
@@ -146,7 +152,8 @@ impl Startup {
     /// The sessions of the other running speakers; `None` if they are unknown.
     async fn other_sessions(&self) -> Option<Vec<BgpSession>> {
         let mut speakers = self.members.borrow().speakers.clone();
-        // The list is incomplete until it includes this speaker, which happens once it has synced with its peers.
+        // This speaker appears in the list once it has synced with the other speakers. Until then the list is
+        // incomplete.
         speakers.remove(&self.node)?;
         let mut sessions = Vec::new();
         for node in speakers.keys() {
@@ -161,7 +168,8 @@ impl Startup {
     }
 }
 
-/// Whether another node has a session with a peer. If the peer selects no other node, any session counts.
+/// Whether continuing the upgrade could break another node's session with this router. If only this node uses the
+/// router, the other nodes' sessions with any router count instead.
 fn works_elsewhere(peer: &str, others: &[BgpSession]) -> bool {
     let is_shared = others.iter().any(|session| session.peer == peer);
     let mut established = others.iter().filter(|session| session.is_established());

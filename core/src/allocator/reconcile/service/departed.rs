@@ -99,8 +99,9 @@ impl DepartedServices {
         match &departed.lookup {
             Lookup::Unread | Lookup::Present => Some(Call::ReadService(key.clone())),
             Lookup::NeedsCleanup(service) => {
-                // While the finalizer must stay, so must our condition and annotation, which identify it as ours. One
-                // patch later removes all three.
+                // The finalizer stays until the address is released. Other load balancers use the same finalizer, and
+                // our condition and annotation mark this one as ours. So keep all three, and remove them later in one
+                // patch.
                 if finalizer::must_stay(cx.ipam, claims, service) {
                     return None;
                 }
@@ -179,8 +180,8 @@ impl DepartedServices {
         self.prune(key, table, cx.queue);
     }
 
-    /// Requeues a tracked Service, whose finalizer may wait for a claim. Stops tracking it if it is clean
-    /// and no claim waits for it.
+    /// Requeues a tracked Service, because the release of its claim may now allow removing the finalizer. Stops
+    /// tracking the Service once it is clean and its claims are released.
     pub(super) fn prune(&mut self, key: &ServiceKey, table: &AddressTable, queue: &mut WorkQueue) {
         let Some(departed) = self.by_key.get(key) else {
             return;

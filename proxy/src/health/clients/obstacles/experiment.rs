@@ -1,8 +1,14 @@
-//! Designs and reads the trial that shows which step would serve a client, and whether other clients need it too.
+//! Tests whether an *obstacle*, a firewall or a route, keeps a client from a local pod, and which fallback avoids it.
 //!
-//! A trial is a set of probes to a local pod. This one imitates the client on each step: with its own address (direct),
-//! masqueraded, and with another node's address, as that node's kube-proxy would send it. The last two are the
-//! *controls*: a failure of the direct probe counts only if one of them gets a reply.
+//! The datapath can serve a client in three ways, called *steps*: directly, masqueraded, or through kube-proxy. A
+//! client whose flow got no reply may need a later step. But the pod may also be down, and then no step would help.
+//!
+//! A *trial* tells these cases apart by sending the pod a probe for each step. The direct probe has the client's
+//! address. The second is masqueraded. The third has another node's address, as if that node's kube-proxy had sent
+//! it. The last two are the *controls*: a failure of the direct probe counts only if one of them gets a reply.
+//!
+//! A trial can also test whether other clients are blocked. It then adds direct probes from an arbitrary address, and
+//! from *served* clients, which have had replies from this node or a peer.
 //!
 //! For example, under Docker's forward policy the direct probe is dropped and the masqueraded one is answered, so the
 //! [`Fault`] is `ForwardFilter` with the step masquerade. If the direct probes of the served clients and of an
@@ -19,8 +25,8 @@ use crate::health::clients::trial::{Attempt, Route, Trial};
 use crate::health::evidence::Outcome;
 use crate::steering::{Subject, dummy_address};
 
-/// How often each tested probe is sent before the controls, and again after them, while a fault is being confirmed. A
-/// busy pod drops probes at random, but is unlikely to drop all of these and answer the control between them.
+/// To confirm a fault, each probe under test is sent this many times before the controls, and as often after them. A
+/// busy pod drops probes at random. It is unlikely to drop all six and yet answer a control in the middle.
 const REPEATS: usize = 3;
 
 /// Why a client cannot use the direct path, and what it needs instead.
@@ -38,7 +44,7 @@ pub(super) struct Imitation {
     pub(super) endpoint: SocketAddr,
 }
 
-/// How far an obstacle reaches that blocks every real client that was tried.
+/// Which clients count as blocked, once the direct probes of all imitated clients have failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Extent {
     /// A probe from an arbitrary address passes, so clients that are still unknown may be served.
@@ -50,7 +56,7 @@ pub(crate) enum Extent {
 /// The role of an attempt in the trial.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// The suspected client on the direct path.
+    /// The client under test, on the direct path.
     Client,
     /// The control for the step masquerade.
     Masqueraded,
@@ -64,15 +70,17 @@ pub(super) enum Purpose {
     Served(Subject),
 }
 
-/// The flows that a trial of `suspect` imitates. If `others` is `Some`, even an empty list, the trial also tests the
-/// obstacle's extent, with those clients and an arbitrary address.
+/// The probes of a trial, in sending order. `target` is the client under test.
+///
+/// If `others` is `Some`, the trial also imitates those clients and an arbitrary address. An empty list adds only the
+/// arbitrary address.
 pub(super) fn attempts(
-    suspect: Imitation,
+    target: Imitation,
     others: Option<Vec<Imitation>>,
     route: Route,
     is_confirming: bool,
 ) -> Vec<Attempt<Purpose>> {
-    let Imitation { subject, endpoint } = suspect;
+    let Imitation { subject, endpoint } = target;
     let attempt = |purpose, kind, client| Attempt {
         purpose,
         kind,
@@ -101,7 +109,7 @@ pub(super) fn attempts(
     [tested.repeat(REPEATS), controls, tested.repeat(REPEATS)].concat()
 }
 
-/// What a complete trial says about the suspected client.
+/// Whether a complete trial shows that the client under test is blocked, and which step it then needs.
 pub(super) fn fault(trial: &Trial<Purpose>, results: &Results) -> Outcome<Fault> {
     let has_passed = |purpose| passed(trial, results).any(|other| other == purpose);
     if has_passed(Purpose::Client) {
@@ -147,8 +155,9 @@ pub(super) fn extent(trial: &Trial<Purpose>, results: &Results) -> Option<Outcom
     if unaffected_client(trial, results).is_some() {
         return Some(Outcome::Passed);
     }
-    // The other clients' failures prove nothing unless the suspected client fails while a control passes. A recovery
-    // need not be reported here: the caller discards the extent when that client's fallback ends.
+    // The other clients' probes would also fail if the pod were down. They count only if this trial shows an obstacle
+    // for the client under test. If that client has recovered, `Inconclusive` is enough: its fallback will end, and
+    // the caller then discards the extent.
     if !matches!(fault(trial, results), Outcome::Failed(_)) {
         return Some(Outcome::Inconclusive);
     }
