@@ -79,7 +79,7 @@ pub(crate) async fn run(client: Client, namespaces: Vec<String>, metrics: WatchM
     let now = || Time::from_origin(clock::boottime());
     loop {
         tokio::select! {
-            // Signs of life come before decisions.
+            // Handle probe answers and watch events first, so that a round never overlooks a queued sign of life.
             biased;
             Some(result) = probes.join_next() => if let Ok(Some((node, answer))) = result {
                 detector.answered(node, answer);

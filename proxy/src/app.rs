@@ -239,7 +239,7 @@ impl Proxy<'_> {
         let datapaths = || self.datapaths.iter();
         self.prober.targets.send_replace(Targets {
             nodes: datapaths().flat_map(|datapath| datapath.peers(cluster)).collect(),
-            // Heartbeats show the nftables rules that this proxy is still running.
+            // The rules outlive the proxy. Proxy heartbeats show them, here and on the peers, that it still runs.
             heartbeats: datapaths()
                 .filter_map(|datapath| datapath.heartbeat(cluster))
                 .collect(),
@@ -253,7 +253,7 @@ impl Proxy<'_> {
         }
         match datapaths().find_map(Datapath::unready) {
             Some(reason) => self.rules_readiness.missing(reason),
-            // The first report shows that both IP families have synced.
+            // The report for the Lease exists only once both IP families have synced.
             None if self.reports.borrow().is_some() => self.rules_readiness.ready(),
             None => {}
         }

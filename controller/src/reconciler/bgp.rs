@@ -22,7 +22,7 @@ use crate::bgp::{BgpChange, PodState, Report};
 pub(super) enum Coverage {
     /// There is no peer, or no advertisement selects the pool.
     Uncovered,
-    /// A list is pending or outdated.
+    /// A watch has not delivered its first list yet, or is failing.
     Unknown,
     /// An advertisement selects the pool, but no working speaker has a session that carries it.
     Down,
@@ -42,7 +42,7 @@ pub(super) struct BgpCache {
     service_selectors: Option<ServiceSelectors>,
     /// The BGP sessions of each node's speaker.
     reports: Index<Report>,
-    /// The speaker pods, which show whether the speaker that wrote a report still works.
+    /// The speaker pods. A NodeState can outlive its speaker, so its sessions count only while the pod works.
     pods: Index<PodState>,
 }
 

@@ -15,10 +15,11 @@ use std::time::Duration;
 use super::probe_set::Network;
 use super::{CYCLE, ROUND};
 
-/// The VIPs that the whole cluster starts to check in a round. With more than 100 VIPs, the cycle grows instead.
+/// How many VIPs the whole cluster starts to check per round. A cycle of 20 rounds thus covers 100 VIPs. With more
+/// VIPs, the cycle gets longer.
 const VIPS_PER_ROUND: usize = 5;
 
-/// The connections per round after which this node repeats no further check.
+/// The budget of connections that this node's repeated checks may open in one round.
 const MAX_REVIEW_CONNECTIONS: usize = 512;
 
 /// The length of a cycle in rounds, for a cluster with `claims` VIPs.

@@ -10,7 +10,8 @@
 //! - A member that is alone or misses peers periodically broadcasts for them.
 //!
 //! For example, a firewall starts to drop UDP from n1 to n2. n2 misses n1's heartbeats and broadcasts a probe. n1
-//! replies in a frame, and from then on sends n2 each packet both ways, so n2 never marks it down.
+//! replies in a frame. From then on, n1 sends each packet for n2 over both UDP and Ethernet, so n2 never marks n1
+//! down.
 //!
 //! A *frame* here is a gossip datagram sent directly over Ethernet. The rest of the protocol treats both transports
 //! alike.
@@ -25,37 +26,39 @@ use crate::k8s::node::NodeName;
 use crate::net::interface::{IfIndex, MacAddress};
 use crate::time::Time;
 
-/// How long a peer's request for frames lasts. The peer renews the request only when it receives a frame. Even in a
-/// group of 100, the election sends each peer two periodic messages in this time, so one may be lost.
+/// How long a peer's request for frames lasts. The peer renews its request only in response to a frame, so one must
+/// reach it within this time. Even in a group of 100, the election sends it two periodic messages in 8 s. The request
+/// therefore survives the loss of one.
 const REQUEST_TTL: Duration = Duration::from_secs(8);
 /// The UDP and Ethernet copies of a packet arrive within this time, unless the receiver is starved of CPU.
 const DUPLICATE_WINDOW: Duration = Duration::from_millis(20);
-/// A broadcast from a peer that was heard over UDP within this time does not indicate blocked UDP.
+/// How long a UDP datagram from a peer shows that UDP works, when a broadcast from that peer arrives.
 const UDP_RECENT: Duration = Duration::from_millis(100);
 /// How often to tell a peer whether its frames are needed, since that message can be lost.
 const FEEDBACK_INTERVAL: Duration = Duration::from_millis(500);
 /// UDP counts as blocked after this long with only frames. Peers send several packets in that time.
 const UDP_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a peer has to reply to a message. Further messages within this time belong to the same batch, and are not
-/// retransmissions.
+/// How long a peer has to reply. If another message is sent after this time and there is still no reply, the peer
+/// counts as unresponsive. The delay keeps a burst of messages from having that effect.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(10);
 /// A silent peer's state expires after this time.
 const PEER_TTL: Duration = Duration::from_secs(10);
-/// The interval between discovery broadcasts of the whole group, and how long a new member tries only UDP.
+/// A *discovery broadcast* searches for missing peers. The group as a whole sends one per interval. A new member that
+/// knows UDP addresses of possible peers tries only those for its first interval.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
-/// An isolated member (one whose last peer timed out) broadcasts at an interval of its time in isolation divided by
-/// this, up to [`DISCOVERY_INTERVAL`]. After 10 s, for example, it broadcasts every 40 ms.
+/// Slows down the broadcasts of an *isolated* member, which is one whose last peer has timed out. The interval is the
+/// time in isolation divided by this number, up to [`DISCOVERY_INTERVAL`]. After 10 s, for example, it is 40 ms.
 ///
 /// Such a member may answer for VIPs that its peers also own. That misdirects clients from the moment that its switch
 /// port works again until it finds the peers, so it must search often.
 const REJOIN_BACKOFF_DIVISOR: u32 = 250;
 /// The shortest interval between the discovery broadcasts of an isolated member.
 const MIN_REJOIN_INTERVAL: Duration = Duration::from_millis(20);
-/// The number of lost peers that lengthen the shortest interval by another [`MIN_REJOIN_INTERVAL`]. All of those
-/// peers may be isolated and broadcasting too.
+/// The lost peers may all be isolated and broadcasting too. To limit the total rate, the shortest interval grows by
+/// [`MIN_REJOIN_INTERVAL`] for every 16 of them: it is 20 ms for up to 15 peers, and 40 ms for up to 31.
 const LOST_PEERS_PER_STEP: usize = 16;
-/// The delay before an isolated member's first discovery broadcast. If the member can send but not receive, its peers
-/// need this time to mark it down, because they count each broadcast as a sign of life.
+/// The delay before an isolated member's first discovery broadcast. Suppose that n1 can send but not receive. Its
+/// peers count each broadcast as a sign of life, so n1 must stay quiet long enough for them to mark it down.
 const REJOIN_DELAY: Duration = Duration::from_millis(600);
 /// How long a new member waits for seeds (the UDP addresses of possible peers) before it broadcasts.
 const SEED_TIMEOUT: Duration = Duration::from_millis(25);

@@ -1,12 +1,23 @@
-//! Wraps the SWIM implementation of the foca crate: parameters, timers and two workarounds.
+//! Tracks which speakers are alive, with the SWIM protocol of the foca crate.
+//!
+//! Speakers must agree on who is up without the API server. Heartbeats are not enough, because only the owners of
+//! VIPs send them. In SWIM, every member probes one peer at a time and gossips what it learns.
+//!
+//! For example, n3 loses power. n1 probes it, gets no reply, and asks n2 to try. That fails too, so n1 gossips that
+//! n3 is *suspect*. A live n3 would hear this and *refute* it by raising its incarnation number. No refutation comes,
+//! so after 300 ms n1 declares n3 down.
 //!
 //! The parameters were chosen by simulation. With a 95 ms probe period, 45 ms probe timeout and 300 ms suspicion,
 //! groups of up to 50 detect a failure in about 1 s and have no false positives at 5% loss.
 //!
-//! - *Refuted suspicions.* When a suspicion expires, foca 2.0 tells the member that it is down even if it has
-//!   refuted it, and the healthy member discards its identity. Such timers are never passed to foca.
-//! - *Local stalls.* A suspicion must not expire because this process was stalled, so foca's timers run on a
-//!   [`RunClock`].
+//! foca does no I/O and has no clock. This module runs its timers, with two workarounds.
+//!
+//! First, foca 2.0 tells a member that it is down when a suspicion's timer fires, even after a refutation. The
+//! healthy member would then have to rejoin under a new identity. The timer of a refuted suspicion is therefore
+//! discarded.
+//!
+//! Second, a stall of this process must not use up a peer's time to reply. The timers therefore run on a
+//! [`RunClock`], which leaves stalls out.
 
 use std::collections::BTreeMap;
 use std::num::{NonZeroU8, NonZeroU32, NonZeroUsize};
@@ -26,8 +37,9 @@ use super::profile::FailoverProfile;
 use crate::k8s::node::NodeName;
 use crate::time::Time;
 
-/// How much shorter SWIM's intervals are than a multiple of the heartbeat interval. The owner of a VIP wakes up for
-/// each of its heartbeats, which are separate from SWIM, and a timer that is due just before shares that wake-up.
+/// Subtracted from SWIM's intervals to save wake-ups. `Membership` delays a SWIM timer by up to 10 ms if it can then
+/// fire together with a heartbeat timer. With heartbeats every 50 ms, a SWIM timer of 45 ms therefore needs no
+/// wake-up of its own.
 const HEARTBEAT_LEAD: Duration = Duration::from_millis(5);
 /// The suspicion timeout. Below 300 ms, groups of 50 have false positives.
 const SUSPICION_TIMEOUT: Duration = Duration::from_millis(300);
@@ -35,7 +47,8 @@ const SUSPICION_TIMEOUT: Duration = Duration::from_millis(300);
 const GOSSIP_FANOUT: usize = 3;
 /// Transmissions per update. foca's default for small groups loses some updates.
 const TRANSMISSIONS: u8 = 20;
-/// Interval and fanout of announcements to members that are down, which heal partitions.
+/// How often, and to how many members that are down, this member sends a request to join. If they were only cut off,
+/// that reunites the group.
 const ANNOUNCE_TO_DOWN_INTERVAL: Duration = Duration::from_secs(1);
 const ANNOUNCE_TO_DOWN_FANOUT: usize = 3;
 /// The anti-entropy interval: how often one member is asked for its member list.

@@ -1,21 +1,25 @@
 //! Tracks whether this speaker may announce and take VIPs: at startup, after a stall, and at exit.
 //!
-//! A speaker learns the owners from its peers' *records*, which list their VIPs, each with an *epoch* that counts the
-//! changes of owner. A peer's *digest* has the latest version of its records, and so confirms that none is missing. A
-//! speaker that has finished its startup is *synced*, and its peers call it *ready*.
+//! A speaker that does not know the current owners could take a VIP from a live one. It learns them by gossip. Each
+//! owner publishes a *record* per VIP, with an *epoch* that counts the changes of owner. Each speaker also sends a
+//! periodic *digest* with the latest version of its records, so that its peers notice a missed update.
 //!
-//! **Startup.** Nothing is persisted, so a new instance knows neither owners nor epochs. It waits until every live
-//! peer has the cluster state and has sent its records and epochs, for at most 1 s after it finds a ready peer. Without
-//! a ready peer, the whole cluster is starting. It then waits up to 3 s for the speaker of every Ready Node, so that the
-//! fastest does not take every VIP.
+//! **Startup.** Nothing is persisted, so a new speaker knows no owners. It waits until every live peer has the
+//! cluster state and has sent its records and epochs. The speaker is then *synced*, and gossips the stage `Ready`,
+//! which is unrelated to the Node condition.
+//!
+//! The wait has two limits. If some peer is already synced, this is a *warm* start, and the wait ends at most 1 s
+//! after that peer was found. Otherwise the whole cluster is starting *cold*. The speaker then waits up to 3 s for
+//! the speaker of every Ready Node, so that the fastest does not take every VIP.
 //!
 //! **Stall.** Peers may have taken over while this process did not run. It announces and takes nothing, and refuses
 //! offers, until it has read its backlog and every live peer has confirmed its records, or 1 s has passed.
 //!
-//! **Exit.** The speaker offers all its VIPs in parallel for a bounded time, then sends `Leave`.
+//! **Exit.** The speaker offers all its VIPs to its peers for a bounded time, then sends `Leave`. In this file,
+//! *drain* means that phase, and not `kubectl ferrolb drain`.
 //!
-//! For example, n2 restarts beside the ready n1 and n3. Their records arrive within milliseconds, and n2 is synced. If
-//! n3 is unreachable, n2 is synced 1 s after it found n1.
+//! For example, n2 restarts while n1 and n3 are synced. Their records arrive within milliseconds, and n2 is synced
+//! too. If n3 is unreachable, n2 is synced 1 s after it found n1.
 
 use super::outbox::Outbox;
 use super::peers::Peers;
@@ -42,9 +46,9 @@ struct Startup {
     /// The end of the 3 s wait for all speakers. It is set once the cluster state is complete, because peers cannot be
     /// found before the Nodes are known.
     cold_deadline: Option<Time>,
-    /// The end of the 1 s wait for the peers' records. It is set when the first ready peer is found.
+    /// The end of the 1 s wait for the peers' records. It is set when the first synced peer is found.
     warm_deadline: Option<Time>,
-    /// Unreadable gossip does not extend the wait after this time.
+    /// The time after which `extend_startup` has no effect: ten minutes after its first call.
     extensible_until: Option<Time>,
     /// One second after the end of startup; `None` until startup has finished. Before this time, peers that are still
     /// syncing are expected to finish too, and get their share of the VIPs.
@@ -136,9 +140,11 @@ impl Lifecycle {
         timers.set(Timer::Startup, None);
     }
 
-    /// Restarts the 3 s wait because gossip from another Node failed to decrypt: that Node may own VIPs that this
-    /// speaker would otherwise take. This is limited to ten minutes, because the senders may be waiting for the same
-    /// reason, or be spoofed.
+    /// Restarts the 3 s wait because gossip from another Node failed to decrypt. That Node may own VIPs, and this
+    /// speaker cannot read which.
+    ///
+    /// The extensions end after ten minutes. Otherwise two starting speakers with different keys would wait for each
+    /// other forever, and spoofed packets could block a startup.
     pub(crate) fn extend_startup(&mut self, now: Time, timers: &mut Timers) {
         let startup = &mut self.startup;
         let timing = timers.timing();
@@ -170,7 +176,8 @@ impl Lifecycle {
         timers.set(Timer::Resume, now + timers.timing().sync);
     }
 
-    /// Whether this speaker recovers from a stall, and every live peer has confirmed its records since.
+    /// Whether the wait after a stall can end: every live peer has sent a fresh digest, and none of its records is
+    /// missing here.
     pub(crate) fn can_resume(&self, peers: &Peers) -> bool {
         let Some(Stall::AwaitingDigests { since }) = self.stall else {
             return false;

@@ -3,10 +3,12 @@
 //! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest epoch
 //! wins.
 //!
-//! [`Vips`] is also the work queue. A method that applies an input to a VIP marks it *dirty*, and the caller later
-//! *reconciles* it: applies the election's rules. For example, the owner n1 fails. [`Vips::edit_history`] stores the
-//! loss and marks the VIP dirty. Reconciliation changes the role from `Standby` to `Orphan`, and to `Owned` at this
-//! node's [`Turn`].
+//! [`Vips`] is also the work queue. A method that applies an input to a VIP marks it *dirty*. The caller later
+//! *reconciles* each dirty VIP, which means applying the election's rules to it.
+//!
+//! For example, the owner n1 fails. On n2, [`Vips::edit_history`] stores the loss and marks the VIP dirty.
+//! Reconciling makes the VIP an *orphan*: one that needs a new owner. Each candidate gets a time *slot* by its rank.
+//! If no better candidate has taken the VIP when n2's slot begins, n2 becomes the owner.
 
 pub(crate) mod damping;
 pub(crate) mod history;
@@ -54,7 +56,8 @@ struct Vip {
 /// This node's role for a VIP.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Role {
-    /// A live peer owns the VIP, or it waits for its former owner, or it has no valid claim.
+    /// This node is a non-owner and plans no takeover. Either a live peer owns the VIP, or the VIP waits for its
+    /// former owner, or it has no valid claim.
     #[default]
     Standby,
     /// The VIP has a claim and no live owner, and is about to be taken over.
@@ -67,7 +70,8 @@ pub(crate) enum Role {
 #[derive(Clone, Debug)]
 pub(crate) struct Orphan {
     pub(crate) since: Time,
-    /// The former owner may have a successor whose record has not arrived yet.
+    /// Another node may have taken the VIP already, with its record still on the way. Ranking the candidates waits up
+    /// to 1 s for that record.
     pub(crate) awaits_record: bool,
     /// The candidate that is expected to take the VIP.
     pub(crate) first: Option<NodeName>,
@@ -117,7 +121,8 @@ impl Vips {
         &mut self.entries.entry(vip).or_default().history
     }
 
-    /// Merges a peer's highest epoch, and marks the VIP dirty if that is news.
+    /// Merges the highest epoch that a peer has seen for a VIP, since a new owner must start above it. Marks the VIP
+    /// dirty if the epoch has risen or the VIP was unknown.
     pub(crate) fn merge_highest_epoch(&mut self, highest: &HighestEpoch) {
         let is_new = !self.contains(highest.vip);
         let entry = self.entries.entry(highest.vip).or_default();
@@ -157,8 +162,10 @@ impl Vips {
         }
     }
 
-    /// Records that a peer joined or left. That resets the backoff for raising epochs, and may change the desired status
-    /// of any claim that names the peer.
+    /// Records that a peer joined or left, which may change the desired status of any claim that names the peer.
+    ///
+    /// This also resets a backoff. Two owners that cannot gossip still see each other in the claim's status. Each
+    /// then raises its epoch above the other's, and the backoff slows that contest down.
     pub(crate) fn note_membership_change(&mut self) {
         self.update_owned(|owned| {
             let was_reset = owned.raise_backoff.update(RaiseBackoff::reset);
@@ -218,13 +225,17 @@ impl Vips {
         self.history(vip).map_or(Epoch::NONE, History::highest_epoch)
     }
 
-    /// Whether an owner saw the claim deleted after this version of it.
+    /// Whether this copy of a claim is obsolete, because an owner has since seen the claim deleted. This node's watch
+    /// can lag behind the owner's.
     pub(crate) fn is_deleted(&self, vip: IpAddr, claim: &ClaimInfo) -> bool {
         self.history(vip).is_some_and(|history| history.is_deleted(claim))
     }
 
-    /// The record that wins among those of all live speakers. `demoted` is the lower epoch and later slot that this
-    /// node publishes in place of its own, if it took the VIP while it was cut off from its peers.
+    /// The record that wins among those of all live speakers: the highest epoch, and then the lowest slot.
+    ///
+    /// A node that is cut off sees its peers as dead, and takes their VIPs with higher epochs. On its return, it
+    /// would win against the owners that kept working. It therefore publishes a weaker epoch and slot, given as
+    /// `demoted`.
     pub(crate) fn winner(&self, vip: IpAddr, peers: &Peers, demoted: Option<(Epoch, u8)>) -> Option<Record> {
         let entry = self.entries.get(&vip)?;
         let own = match &entry.role {

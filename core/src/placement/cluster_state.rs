@@ -57,7 +57,8 @@ pub struct ClaimInfo {
     pub holders: Vec<HolderInfo>,
     /// Whether to probe for conflicts before first use.
     pub detects_conflicts: bool,
-    /// `status.epoch`. An epoch is a counter that increases with each change of owner, and this is its lower bound.
+    /// `status.epoch`, a counter that increases with each change of owner. The status is written after the change, so
+    /// gossip may already know a higher epoch.
     pub status_epoch: u64,
     /// `status.owner.node`, used to detect a stale owner that must be cleared.
     pub status_owner: Option<NodeName>,
@@ -161,8 +162,8 @@ impl ClusterState {
         self.nodes.get(node)?.internal_ip
     }
 
-    /// Identifies the Node behind a host that answers for all of `addresses`, by its InternalIP. `None` also if
-    /// several Nodes match, because the host is then a router that replies for them.
+    /// Identifies a host, given the `addresses` that it answers for. Returns the Node whose InternalIP is among them.
+    /// If several Nodes match, the host is a router that replies for them, and the result is `None`.
     pub fn node_at(&self, addresses: &BTreeSet<IpAddr>) -> Option<&NodeName> {
         let has_one = |ip: IpAddr| addresses.contains(&ip);
         let nodes = self.nodes.iter();

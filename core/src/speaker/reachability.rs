@@ -8,9 +8,17 @@
 //! 2. n1 probes that router. After five rounds in which it answers n2 but not n1, n1 declares its own link *cut off*.
 //! 3. n1 repeats that verdict to its peers for as long as it holds, and owns the network's VIPs only as a last resort.
 //!
-//! Two faults need a [`RouteCheck`], which the driver (the caller that does the I/O) runs through the node's IP stack.
-//! A node that cannot resolve a peer queries the router, whose reply *proves* that this node is on the right VLAN. A node
-//! whose gossiped interfaces list no default route asks its kernel for one. Peers learn of each success in a route report.
+//! ARP and NDP cannot show two other faults. Each needs a [`RouteCheck`], which the driver (the caller that does the
+//! I/O) runs through the node's IP stack.
+//!
+//! The first is a port on the wrong VLAN. A Linux router answers ARP on every VLAN, but routes IP replies only to the
+//! right one. A node that cannot resolve a peer therefore queries the router over IP. A reply *proves* its VLAN.
+//!
+//! The second is a missing default route. Gossip lists only plain routes over Ethernet. A node without one asks its
+//! kernel, which may have a route through a tunnel.
+//!
+//! Speakers exchange two messages. A *link report* (`Report`) has the questions, answers and verdicts of the example.
+//! A *route report* lists the route checks that have passed.
 //!
 //! Silence alone proves nothing, so a restarting router or isolated ports move no VIP.
 //! `docs/contributing/reachability.md` lists the rules.
@@ -90,11 +98,11 @@ pub(super) struct Reachability {
     routes: MissingRoutes,
     /// The frames that the driver has yet to send.
     probes: Vec<(IfIndex, Frame)>,
-    /// The unsent report for each peer.
+    /// The unsent link report for each peer.
     reports: BTreeMap<NodeName, Report>,
     /// The checks that the driver has yet to start.
     checks: Vec<RouteCheck>,
-    /// The route checks that have passed since the last report to all peers.
+    /// The route checks that have passed since the last route report.
     next_route_report: RouteReport,
     /// The unsent route report for each peer, encoded.
     route_reports: Vec<(NodeName, Vec<u8>)>,
@@ -147,14 +155,15 @@ impl Reachability {
         }
     }
 
-    /// Judges the last round on each link, and queues the probes and reports of the next.
+    /// Judges the last round on each link, and queues the probes and link reports of the next.
     fn run_round(&mut self, now: Time, ownership: &Ownership) {
         self.round = self.round.wrapping_add(1);
         self.probes.clear();
         self.checks.clear();
         for (&index, link) in &mut self.links {
             let peers = link.network.peers(ownership);
-            // To detect a wrong VLAN, each node resolves the peer that follows it by name. Only IPv4 needs this test.
+            // To detect a wrong VLAN, each node resolves the peer that follows it by name. IPv6 needs no such test,
+            // because a router answers NDP only on the right link.
             let ipv4_vip = link.network.vips.iter().copied().find(IpAddr::is_ipv4);
             let next_peer = ipv4_vip.and_then(|vip| {
                 peers
@@ -178,8 +187,8 @@ impl Reachability {
                 self.probes.push((index, frame));
             }
 
-            // A link in doubt needs a control: a host that is known to be up, because it is a peer's reference host.
-            // Link indexes differ between nodes, so the question names the network by a VIP.
+            // If hosts do not answer, either they or this link may be down. To tell which, ask the peers for a host
+            // that answers them (a *control*). Link indexes differ between nodes, so a VIP names the network.
             if link.needs_control()
                 && let Some(&vip) = link.network.vips.first()
             {
@@ -199,7 +208,8 @@ impl Reachability {
     fn report_routes(&mut self, now: Time, ownership: &Ownership) {
         let report = std::mem::take(&mut self.next_route_report);
         if report != RouteReport::default() {
-            // Record locally, as the peers will, the families in which this node has a default route after all.
+            // Every speaker must reach the same result about missing routes, so apply this node's route report here
+            // too.
             self.routes.note_correction(now, ownership.node(), &report.routed);
             let peers = ownership.peer_interfaces();
             self.route_reports = peers.map(|(peer, _)| (peer.clone(), report.encode())).collect();
@@ -286,7 +296,8 @@ impl Reachability {
             link.handle_frame(frame, ownership);
             return;
         }
-        // A frame on the main link may come from a second link that is on the main LAN by mistake.
+        // Each link to a second network sends a test frame, the *echo*, to this node's main link. If it arrives, both
+        // links are on one segment, which may be a wiring mistake.
         for link in self.links.values_mut() {
             link.handle_echo(index, frame);
         }

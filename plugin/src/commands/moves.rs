@@ -299,7 +299,8 @@ fn late_arrival(before: &Snapshot, address: IpAddr, node: &str, wait: Wait) -> F
 }
 
 impl Moves {
-    /// Lists those of the command's `addresses` that changed owners. Others may have changed meanwhile.
+    /// Lists the changes of owner among `addresses`. Other addresses may have moved too, but not because of this
+    /// command.
     fn between(before: &Snapshot, after: &Snapshot, addresses: &[IpAddr], summary: String) -> Self {
         let moved = addresses
             .iter()

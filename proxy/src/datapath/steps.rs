@@ -12,8 +12,12 @@
 //! For example, a Service has pods on n1 and n2, and n2's forward policy drops all clients' packets. n2 publishes that
 //! masquerading works. Both nodes then masquerade the Service, so that all its pods see the same kind of address.
 //!
-//! A peer is on `Standby` while its proxy has stopped or cannot serve. After 30 s without a proxy it is `Expired`: its
-//! rules still serve established connections, but leave new ones to its kube-proxy.
+//! A peer's nftables rules keep running if its proxy stops. The peer is then on `Standby`, as it is when its proxy
+//! cannot serve, and its pods are used only as a last resort. After 30 s without a proxy it is `Expired`: its rules
+//! still serve established connections, but leave new ones to its kube-proxy.
+//!
+//! There is one exception to a fallback. kube-proxy keeps using a dead node's pods until Kubernetes removes their
+//! endpoints. For that time, this node *takes the Service back* from kube-proxy, and masquerades it to the live pods.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -31,7 +35,7 @@ use crate::health::paths::{self, Paths};
 use crate::steering::peers::{PeerState, Peers, Priority};
 use crate::steering::{Host, Lowered, Protocol, ServicePort};
 
-/// What this node knows about the way to the pods.
+/// The inputs for choosing steps: the results of this node's probes, and the contents of its peers' Leases.
 pub(super) struct Knowledge<'a> {
     pub(super) host: &'a Host,
     /// All nodes, with the details from their proxies' Leases.
@@ -45,7 +49,8 @@ pub(super) struct Knowledge<'a> {
     pub(super) clients: &'a ClientMonitor,
 }
 
-/// What a live node with a Service's pods has found about their clients. This node has such an entry too.
+/// The obstacles that one node has found between a Service's clients and its own pods. The node is either this one or
+/// a live peer.
 struct NodeFindings<'a> {
     member: &'a Member<'a>,
     published: Published<'a>,
@@ -96,8 +101,8 @@ impl Knowledge<'_> {
         let is_general = finding.is_some_and(|finding| {
             // Policy Local forbids masquerading, so `allowed_step` replaces that step with kube-proxy.
             let needs_kube_proxy = service.allowed_step(finding.fault.step) == Step::KubeProxy;
-            // Only the node where a packet enters can leave it to kube-proxy, and an older proxy cannot do that for
-            // a single client.
+            // Only the node where a packet enters can leave it to kube-proxy. During an upgrade, that node may run
+            // version 0.4, which can do so only for a whole Service.
             let needs_whole_service = needs_kube_proxy && older_proxies::any_in_use(self.members, self.peers);
             finding.extent == Some(Extent::All) || needs_whole_service
         });
@@ -153,8 +158,9 @@ impl Knowledge<'_> {
         if handling.step() != Step::KubeProxy
             && let Some(gone) = self.fallback_for_missing_proxy(endpoint_nodes)
         {
-            // New connections end up with kube-proxy on the pods' node, so report that. The rules here keep steering,
-            // because that node's leftover rules may pass packets to this node and rely on it to steer them.
+            // Suppose that the only pod is on n2, which is `Expired`. n2 leaves new connections to its kube-proxy, so
+            // the Lease says so. This node must still steer: rules without a running proxy pass clients' packets to a
+            // peer that has one, and n2 may choose this node.
             return Handling::Unsteerable(gone);
         }
         match handling {
@@ -205,8 +211,8 @@ impl Knowledge<'_> {
             return Handling::Unsteerable(fallback);
         }
         let lowered = match service.pin {
-            // A pin to direct normally needs no report. An isolated node does report it, in the next arm, because its
-            // Lease otherwise says that all its Services have fallen back.
+            // The Lease of an isolated node implies that all its Services have fallen back. A Service that is pinned
+            // to direct is an exception, which the next arm records. Other nodes have nothing to record.
             Some(Step::Direct) if isolated.is_none() => None,
             Some(step) => Some(Lowered::new(step, Cause::Pinned, None)),
             None if isolated.is_some() => isolated.cloned(),
@@ -273,8 +279,11 @@ impl Knowledge<'_> {
         reported
     }
 
-    /// Whether nodes behind a blocked path stay among those that are searched. A node that receives a packet of an
-    /// unknown flow searches its peers for the one that serves the flow.
+    /// Whether this port's searches still visit the nodes behind a blocked path.
+    ///
+    /// Only the pod's node has a flow's NAT state. After a failover, the new owner may not know which node that is.
+    /// The packet then travels from node to node until one recognizes it, which is a *search*. Searches normally skip
+    /// a node behind a blocked path, because the packet would be lost there.
     fn searches_blocked(&self, service: &Service<'_>, port: &ServicePort) -> bool {
         let mut blocked = port
             .endpoints
@@ -285,7 +294,8 @@ impl Knowledge<'_> {
             if service.pin.is_some() {
                 return true;
             }
-            // An established TCP connection may work although the probes fail. For UDP, that depends on the filter.
+            // New flows use kube-proxy, but the node may still serve older ones. An established TCP connection may
+            // work although the probes fail. Datagrams pass some filters too, such as a stateful firewall.
             let may_pass = port.frontend.protocol == Protocol::Tcp || paths::passes_udp(blocked.cause);
             port.step == Step::KubeProxy && may_pass
         })
@@ -317,7 +327,7 @@ impl Knowledge<'_> {
         service: &Service<'_>,
         endpoint_nodes: &[&Member<'_>],
     ) -> Option<Fallback> {
-        // Return early for a VIP in any other subnet.
+        // This check applies only to VIPs in a secondary subnet.
         self.host.secondary_subnet(service.vip)?;
         let member = endpoint_nodes.iter().find(|member| {
             let via = member.address_on(service.vip);
@@ -370,7 +380,7 @@ impl Knowledge<'_> {
         let is_isolated = self.partition.isolated.is_some();
         let may_take_back = match handling {
             Handling::Direct => false,
-            // Taking back is allowed, except if the Service's own settings rule out steering, and thus masquerading.
+            // Masqueraded packets are steered too, so the Service's own settings must allow steering.
             Handling::Unsteerable(reason) => !matches!(
                 reason,
                 Fallback::Disabled | Fallback::InvalidSourceRange(_) | Fallback::UnsupportedProtocol(_)
@@ -389,7 +399,8 @@ impl Knowledge<'_> {
             .map(|findings| findings.member.address)
             .collect();
         for port in ports {
-            // Session affinity needs the nodes to exchange notices about their clients, which isolation prevents.
+            // For session affinity, the nodes tell each other which of them serves each client. An isolated node
+            // cannot take part, so it leaves the port to kube-proxy.
             if is_isolated && port.affinity.is_some() {
                 continue;
             }

@@ -7,8 +7,9 @@
 //!   masquerade or kube-proxy instead of the direct path. Its result for a Service is a [`Finding`].
 //! - [`pods`] finds the pods that have exited.
 //!
-//! [`ClientMonitor`] feeds both with samples of the traffic, and lists the conntrack entries to delete after a
-//! fallback.
+//! The nftables rules record which clients get replies and which flows get none. [`ClientMonitor`] reads those
+//! records once a second, as a *sample*, and feeds both detectors. It also lists the conntrack entries to delete
+//! after a fallback, because an entry would keep its flow on the blocked path.
 //!
 //! # Example
 //!
@@ -52,8 +53,8 @@ use crate::steering::{Flow, Protocol, Subject, dummy_address};
 /// The most flows of one list that a sample looks up in conntrack.
 const MAX_LOOKUPS: usize = 256;
 
-/// The delay before a blocked client's flows are deleted a second time. Until the VIP's owner learns of the fallback,
-/// it keeps sending the client's packets here, which creates further flows.
+/// The delay before a blocked client's flows are deleted a second time. The VIP's owner learns of the fallback only
+/// through this node's Lease. Until then, the owner keeps steering the client here, which creates new flows.
 const DELETE_AGAIN_AFTER: Duration = Duration::from_secs(3);
 
 /// The interval between warnings about connections that fail for no reason that a probe can show.
@@ -99,7 +100,7 @@ impl ClientMonitor {
         self.pods.failing(&self.endpoints)
     }
 
-    /// Whether any Service has no room for further blocked clients.
+    /// Whether any Service has reached the limit on clients that can fall back individually.
     pub(crate) fn is_full(&self) -> bool {
         self.obstacles.is_full()
     }
@@ -118,10 +119,12 @@ impl ClientMonitor {
         Some(subject)
     }
 
-    /// Whether TCP handshakes finish when the reply leaves by a doubtful interface, as with a second default route.
+    /// Whether the sampled TCP handshakes finish or stall. The caller uses this to judge a default route that leaves
+    /// by another network than the peers' routes. No probe can follow a reply beyond this node, so only a real
+    /// client's ACK shows that such a route works.
     ///
-    /// A finding with the cause `NodeRoute` (replies leave by a wrong interface) counts as stalled handshakes. Its
-    /// clients have fallen back to kube-proxy, perhaps before a restart, so the samples no longer show their stalls.
+    /// Clients that have fallen back to kube-proxy no longer stall, although the route is still wrong. A finding with
+    /// the cause `NodeRoute` (replies leave by a wrong interface) therefore counts as a stall too.
     pub(crate) fn handshakes(&self) -> Handshakes {
         match self.blocked_by(Cause::NodeRoute) {
             // The order is `Unseen < Stalled < Finished`, so one finished handshake outweighs any stall.
@@ -164,8 +167,8 @@ impl ClientMonitor {
         self.pods.evaluate(now, results, |pod| backend.has_route(pod));
     }
 
-    /// Takes a sample of the traffic and the peers' reports, once a second. `flow_state` looks a flow up in conntrack.
-    /// Returns whether the findings or the offers have changed.
+    /// Processes a sample of the traffic and the peers' Leases, once a second. `flow_state` looks a flow up in
+    /// conntrack. Returns whether the findings or the published served clients have changed.
     pub(super) fn sample(
         &mut self,
         now: Duration,
@@ -234,17 +237,19 @@ impl ClientMonitor {
         let active = unanswered.chain(traffic.served.iter().copied());
         self.obstacles.note_active(now, active, &self.endpoints);
 
-        // `traffic.served` also lists clients on kube-proxy that merely send. Keep only those known to get replies.
+        // The rules also use `traffic.served` to record that a client on kube-proxy is still sending. That does not
+        // show that it gets replies, so leave such clients out.
         let mut served = traffic.served.clone();
         served.retain(|subject| !self.endpoints.is_fallback_client(*subject));
         self.served.record(&served, self.sample_number, &self.endpoints);
         self.obstacles.note_served(now, &served, &self.endpoints);
     }
 
-    /// Handles a flow for which no reply has left by an interface that is known to work.
+    /// Handles a flow that the rules list as unanswered. They count a reply only if it leaves by an interface that is
+    /// known to reach clients. Conntrack sees every reply, so `state` may disagree with them.
     fn examine_unanswered(&mut self, now: Duration, flow: Flow, state: FlowState) {
         if flow.frontend.protocol == Protocol::Tcp && state == FlowState::Answered {
-            // The reply left by another interface, and arrived all the same.
+            // The client has acknowledged the SYN-ACK, so the untested interface does reach it.
             self.handshakes = Handshakes::Finished;
             return;
         }
@@ -276,7 +281,8 @@ impl ClientMonitor {
         if self.endpoints.is_direct(flow.into()) {
             return None;
         }
-        // A wrong route also breaks the masqueraded flows that this node's kube-proxy took during the change of step.
+        // While the client was changing steps, this node's kube-proxy may have masqueraded some of its flows. The
+        // wrong route breaks those too.
         if finding.fault.cause == Cause::NodeRoute && self.endpoints.is_fallback_client(flow.into()) {
             // Delete all the client's UDP flows and unfinished handshakes.
             return Some(Stale::Client(flow.frontend, flow.client.ip()));
@@ -321,8 +327,9 @@ impl ClientMonitor {
     fn learn_from_peers(&mut self, now: Duration, peers: &[&FamilyDetails]) {
         let reports = || peers.iter().flat_map(|details| details.clients.values());
 
-        // Test the peers' blocked clients here too. While a peer makes them fall back, their traffic cannot reveal the
-        // same obstacle on this node, and they would fail again as soon as that peer recovers.
+        // Test the peers' blocked clients here too. Suppose that n2 and this node have the same firewall, and n2
+        // finds it first. The client falls back, so this node sees no failure. Without a test here, the client would
+        // return to the direct path once n2 is repaired, and fail again.
         let for_all_clients = peers.iter().flat_map(|details| details.obstacles.values());
         let for_some_clients = reports().filter_map(|report| report.obstacle.as_ref());
         for obstacle in for_all_clients.chain(for_some_clients) {

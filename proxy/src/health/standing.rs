@@ -18,8 +18,9 @@ use crate::steering::Standing;
 /// API server or the router, and its end, at slightly different times.
 const STANDBY_AFTER: Duration = Duration::from_secs(2);
 
-/// How long a node may be behind before it leaves new flows to kube-proxy. A peer may take a watch's whole timeout to
-/// notice that the API server hangs, and claims until then that its watches work.
+/// How long a node may be behind before it leaves new flows to kube-proxy. A peer with working watches counts as
+/// evidence that the API server is up. If that server hangs, the peer may notice only when its watch times out, so
+/// this wait must be longer.
 const STALE_AFTER: Duration = Duration::from_secs(70);
 
 /// The reason that logs and the readiness check give while the proxy is behind.

@@ -42,7 +42,7 @@ use super::{Chain, Forwarding, Key, Ruleset, Set, Value};
 use crate::steering::ids::node_id;
 use crate::steering::{Host, Interface, Permit, Protocol, ServicePort, Standing, Steering};
 
-/// The steering table.
+/// Builds the steering table, which carries the clients' packets to the pods.
 pub(crate) fn plan(steering: Steering<'_>, forwarding: Forwarding) -> Ruleset {
     let Steering { host, ports, .. } = steering;
     let (mut ruleset, search_all_nodes) = Planner::plan(steering);
@@ -61,8 +61,11 @@ pub(crate) fn plan(steering: Steering<'_>, forwarding: Forwarding) -> Ruleset {
     ruleset
 }
 
-/// Adds the *permits*: expiring elements that enable steering on an interface, also on one that is `away` because it
-/// has lost its address. A stale node, whose watches have failed for long, leaves new flows to kube-proxy.
+/// Adds the *permits*: set elements without which the rules do not steer on an interface. They expire unless the
+/// proxy renews them, so steering survives a restart but ends after an uninstall.
+///
+/// An interface in `away` has lost its addresses, perhaps only with its carrier, and keeps its permits. A stale node,
+/// whose watches have failed for long, gets no permit for new flows. Those go to kube-proxy.
 fn grant_permits(ruleset: &mut Ruleset, steering: Steering<'_>) {
     let host = steering.host;
     for permit in Permit::ALL {
@@ -78,14 +81,16 @@ fn grant_permits(ruleset: &mut Ruleset, steering: Steering<'_>) {
 fn add_host_elements(ruleset: &mut Ruleset, steering: Steering<'_>) {
     let host = steering.host;
     if steering.standing == Standing::Serving {
-        // Add a first heartbeat. New rules would otherwise take their proxy for stopped until it sends one.
+        // The proxy keeps this element alive by sending proxy heartbeats to its own rules. While the element is
+        // missing, the rules assume that the proxy has stopped. New rules must therefore start with it.
         ruleset.insert(Set::Heartbeats, Key::Number(node_id(host.address)), Value::None);
     }
     // The sources of the speakers' test connections, which the rules leave to kube-proxy.
     for address in &host.checkers {
         ruleset.insert(Set::Checkers, Key::Address(*address), Value::None);
     }
-    // The interfaces by which a reply is known to reach its client.
+    // A reply counts as delivered if it leaves by one of these interfaces. An unproven interface is left out. Its
+    // flows then appear unanswered, which makes the proxy check whether their handshakes finish.
     for &index in &host.exits {
         if host.unproven_exit != Some(index) {
             ruleset.insert(Set::Exits, Key::Number(index), Value::None);
@@ -107,8 +112,9 @@ fn omit_unused(ruleset: &mut Ruleset) {
     }
 }
 
-/// The ingress table, which clears Don't Fragment in forwarded datagrams. Forwarding sets that flag, which would lose a
-/// datagram that exceeds the pod's MTU. Newer kernels let only a table of the netdev family clear it.
+/// Builds the ingress table, which clears Don't Fragment in datagrams that a peer has forwarded here. The peer's
+/// forwarding sets that flag, so a datagram that exceeds the pod's MTU would be dropped. This needs its own table,
+/// because newer kernels let only the netdev family clear the flag.
 pub(crate) fn ingress(host: &Host, ports: &[ServicePort]) -> Ruleset {
     let mut ruleset = Ruleset::EMPTY;
     for port in ports

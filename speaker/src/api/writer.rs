@@ -221,7 +221,8 @@ async fn send(
     let patch = Patch::Merge(&patch);
     let patched = with_timeout(api.patch_status(&name, &params, &patch)).await;
     let read = match patched {
-        // A CEL rule returns Invalid if the stored epoch is higher.
+        // Both errors can mean that a newer status is stored. The CRD's CEL rule rejects a patch as Invalid if it
+        // would lower the epoch, which counts the changes of owner.
         Err(error) if matches!(error.reason, Reason::Conflict | Reason::Invalid) => {
             with_timeout(api.get(&name)).await
         }

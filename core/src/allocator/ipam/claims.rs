@@ -1,7 +1,8 @@
 //! Applies stored claims to the allocation: displaced holders, reservations and address conflicts.
 //!
-//! An *intended holder* is a Service that a decision has given the address. The stored claim can disagree, for
-//! example because another leader wrote it first. An intended holder that loses the address this way is *displaced*.
+//! The allocator decides in memory first, and writes the claim afterward. An *intended holder* is a Service that such
+//! a decision has given the address. The stored claim can disagree, for example because another leader wrote it
+//! first. An intended holder that loses the address this way is *displaced*.
 //!
 //! For example, this leader decides on 192.0.2.10 for Service A, but then the watch delivers a claim that gives
 //! the address to B. Unless the two can share, A is displaced, and is requeued to get another address.
@@ -31,7 +32,7 @@ impl Ipam {
 
     /// Stores or removes a claim. Requeues and returns the affected Services.
     pub(crate) fn set_claim(&mut self, address: IpAddr, claim: Option<&Arc<Claim>>) -> SmallSet<ServiceKey> {
-        // If the address had a restored claim, forget it once it is deleted or replaced.
+        // Claims that were restored from a backup are tracked by UID. Stop tracking one that is deleted or replaced.
         self.restored.observe(address, claim.map(|claim| &claim.uid));
         let before = self.table.get(address);
         // Collect the Services related to the address, both before and after the change: its users, its last holder,
@@ -55,7 +56,8 @@ impl Ipam {
         if !displaced.is_empty() {
             self.changes.push(Change::Holders(address));
         }
-        // In a pool with `followPrefix`, a reservation applies to the same address in the current IPv6 prefix.
+        // A pool with `followPrefix` is renumbered when the network's IPv6 prefix changes. If this claim is a
+        // reservation, make it cover the corresponding address in the current prefix.
         self.move_reservation(address);
         self.report_if_freed(address);
 
@@ -89,9 +91,11 @@ impl Ipam {
 
     /// The intended holders that lose the address because of a claim.
     ///
-    /// A claim that gives the address to an incompatible Service wins, with one exception: the claim listed the
-    /// holder before, and the address is in the holder's status but not in the other Service's. In that case another
-    /// client edited the claim, so the holder stays and the claim is repaired.
+    /// Suppose that A is an intended holder, but the claim lists only B, with which A cannot share. Normally the
+    /// claim wins, and A is displaced.
+    ///
+    /// The exception is a claim that another client has edited. The signs are that it listed A before, and that the
+    /// address is in A's status but not in B's. A then stays, and the claim is repaired.
     fn displaced(&self, address: IpAddr, claim: &Claim) -> SmallSet<ServiceKey> {
         let Some(state) = self.table.get(address) else {
             return SmallSet::default();
@@ -116,7 +120,8 @@ impl Ipam {
             let mut incompatible = others
                 .iter()
                 .filter(|(other, other_terms)| {
-                    // The pool's rule against sharing across namespaces applies only to a Service that joins.
+                    // The pool may forbid sharing across namespaces. That never evicts a Service that was listed
+                    // before.
                     let namespaces_fit =
                         was_listed || sharing.may_meet(key.namespace(), other.namespace()).is_ok();
                     terms.may_share(other_terms).is_err() || !namespaces_fit
@@ -146,8 +151,10 @@ impl Ipam {
             .collect()
     }
 
-    /// Requeues an address's Services when a conflict with an external host begins or ends. Returns when
-    /// to call again if the rate limit applies.
+    /// Requeues an address's Services when a conflict with an external host begins or ends.
+    ///
+    /// A conflict can move a Service to another address, so a router that answers for every address could exhaust the
+    /// pool. New conflicts are therefore rate-limited. Returns when to call again if this one has to wait.
     pub(crate) fn update_conflict(&mut self, address: IpAddr, now: Time) -> Option<Time> {
         let is_conflicted = self.claim(address).is_some_and(|claim| self.is_conflicted(claim));
         if is_conflicted == self.conflicted.contains(address) {
@@ -165,8 +172,10 @@ impl Ipam {
         None
     }
 
-    /// Whether an external host uses the address. Applies only while the original pool contains it and
-    /// has conflict detection enabled, because otherwise no speaker would report the end of the conflict.
+    /// Whether an external host uses the address, according to the claim's status.
+    ///
+    /// Speakers keep that status current only while the claim's pool contains the address and has conflict detection
+    /// enabled. Otherwise the conflict would never end, so it is ignored.
     pub(crate) fn is_conflicted(&self, claim: &Claim) -> bool {
         let pool = self.table.layout().pool_of(claim.spec.address);
         claim.is_in_use_elsewhere()

@@ -41,7 +41,8 @@ pub(crate) struct Decision {
     /// The pools that the Service waits for, and in which its namespace had too little quota left at the time of
     /// the decision. If that changes, the refusal's message must be updated.
     pub(crate) over_quota: SmallSet<PoolName>,
-    /// Until when a restored Service waits for the pool of its recorded addresses.
+    /// The deadline for a Service that was restored from a backup before its pool. It waits for that pool, so that it
+    /// can get its former addresses back.
     pub(crate) awaits_pool_until: Option<Timestamp>,
 }
 

@@ -4,11 +4,13 @@
 //! in *rounds*, until a round on each of its links gets no reply. If the Service gets a different address meanwhile,
 //! the claim stays without *holders* (Services), only so that probing continues.
 //!
-//! A failover never waits for a probe. The peers remember that the VIP was announced, and the claim's status shows it
-//! too: its epoch, which counts the owners, is no longer 0.
+//! Only a VIP that was never announced is probed, so a failover does not wait. Two things show an earlier
+//! announcement: the peers' gossip, and an epoch (the count of owners) above 0 in the claim's status.
 //!
-//! The owner probes after taking the VIP, so that no other speaker takes it meanwhile. The setting `detects_conflicts`
-//! is on the claim rather than the pool, because only the controller knows whether the Service already had the address.
+//! A speaker first becomes the owner and then probes, so that no other speaker takes the VIP meanwhile.
+//!
+//! The user enables probing on the pool, but speakers read `detects_conflicts` from the claim. This lets the
+//! controller exempt an address that its Service already had, which only the controller knows.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -87,9 +89,10 @@ impl Probe {
     }
 }
 
-/// Whether a reply is a conflict. A reply from outside the cluster always is. A node's reply counts only if the VIP
-/// is a Node's own address, because a peer may be probing too, and any node's kernel may answer for the addresses
-/// that it forwards.
+/// Whether a reply to a probe shows that the VIP is in use. A reply from outside the cluster always does.
+///
+/// A reply from a node is normally harmless. Its speaker may be probing too, or its kernel may answer for an address
+/// that it forwards. Such a reply is a conflict only if a Node lists the VIP as its own address.
 pub(crate) fn is_conflict(
     vip: IpAddr,
     host: &ConflictingHost,
@@ -100,11 +103,12 @@ pub(crate) fn is_conflict(
     !is_node || cluster.nodes.values().any(|node| node.addresses.contains(&vip))
 }
 
-/// A speaker's interface on which the VIP is configured, for example by keepalived or kube-vip. Probes cannot find it:
-/// the local kernel does not receive them, and replies from other nodes are ignored.
+/// The MAC address of an interface, on this node or a peer, to which a program such as keepalived has added the VIP.
+/// Probes cannot find that conflict: the local kernel does not receive them, and `is_conflict` ignores peers'
+/// replies.
 pub(crate) fn configured_on(vip: IpAddr, cluster: &ClusterState, peers: &Peers) -> Option<MacAddress> {
-    // The pool deliberately uses this node's own address. Reporting no host also clears a conflict that was recorded
-    // before the controller recognized that.
+    // A pool may deliberately contain this node's own address, and the controller then turns `detects_conflicts` off.
+    // A conflict may have been recorded before it did so. Returning `None` clears that conflict.
     if cluster
         .claims
         .get(&vip)

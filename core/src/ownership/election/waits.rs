@@ -3,16 +3,17 @@
 //! Moving a VIP breaks its connections, unless it is *steered*: the datapath then carries them. A move is also useless
 //! if all the VIP's pods are on the node that has failed. So there are two kinds of wait:
 //!
-//! - [`unowned`]: the other nodes leave a VIP without an owner to its former owner, which may return soon.
+//! - [`unowned`]: the owner is gone but may return soon, so the other nodes do not take its VIP yet.
 //! - [`owned`]: the owner keeps a VIP although another node ranks higher.
 //!
 //! A wait is decided again whenever its VIP is reconciled, so it can end before its deadline.
 //! `docs/contributing/election.md` has a table of the rules.
 //!
-//! A *grace period* is the time that a former owner gets to return. A speaker asks its peers for grace periods only if
-//! the user has given it the failover profile `auto`. For example, n1's speaker hangs while its kernel still answers
-//! ARP probes and forwards connections. A VIP that is not steered, and has pods on other nodes too, waits 4.5 s before
-//! n2 takes it.
+//! A *grace period* is the time that a former owner gets to return. Each speaker tells its peers in advance which
+//! grace periods it wants. It asks for none unless the user has given it the failover profile `auto`.
+//!
+//! For example, n1 has that setting, and its speaker hangs. Its kernel still forwards connections, and answers n2's
+//! ARP probes. Taking a VIP that is not steered would break those connections, so n2 first waits 4.5 s.
 
 pub(crate) mod owned;
 mod unowned;
@@ -45,7 +46,7 @@ pub(crate) const PAUSE_GRACE: Duration = Duration::from_millis(3_500);
 /// still considers the node Ready by then, the pods may be reachable over another network.
 pub(crate) const LONGEST_WAIT: Duration = Duration::from_secs(60);
 
-/// How long an excluded or drained node expects a speaker that has exited to restart.
+/// How long an excluded or drained node waits for a peer's speaker to restart, before it steps in as a last resort.
 const LAST_RESORT_WAIT: Duration = Duration::from_secs(30);
 
 /// Why a VIP is not moving yet.
@@ -65,7 +66,7 @@ pub struct Wait {
 pub(crate) struct PeerState {
     /// [`STALL_GRACE`] if the peer has the failover profile `auto`, and otherwise zero.
     pub(crate) stall: Duration,
-    /// [`PAUSE_GRACE`] if the peer has the profile `auto` and has paused before, and otherwise zero.
+    /// [`PAUSE_GRACE`] if the peer has the failover profile `auto` and has paused before, and otherwise zero.
     pub(crate) pause: Duration,
     /// Whether the peer's speaker or kernel answers; `None` if the speaker is down and the kernel is not probed.
     pub(crate) is_alive: Option<bool>,
@@ -104,7 +105,7 @@ impl PeerState {
 #[derive(Clone, Copy, Debug, Default)]
 struct LinkUp {
     at: Time,
-    /// Until when the links of other nodes may follow, if a switch has restarted.
+    /// Until when a missing peer is assumed to be waiting for its own switch port.
     peers_expected_until: Time,
 }
 
@@ -119,7 +120,7 @@ pub(crate) struct Waits {
 }
 
 impl Waits {
-    /// Records, at startup, that this speaker has the profile `auto`.
+    /// Records, at startup, that this speaker has the failover profile `auto`.
     pub(crate) const fn enable_grace(&mut self, now: Time) {
         self.auto_since = Some(now);
     }
@@ -133,7 +134,8 @@ impl Waits {
         self.peers.retain(|node, _| is_known(node));
     }
 
-    /// Records that a local link has come up. The peers' links are expected within 3 s.
+    /// Records that a local link has come up. The switch may have restarted, and its ports do not all open at once.
+    /// Missing peers therefore get 3 s to return before this node takes their VIPs.
     pub(crate) fn note_link_up(&mut self, now: Time, timing: &Timing) {
         self.link_up = LinkUp {
             at: now,
@@ -219,8 +221,9 @@ impl Waits {
         unowned.wait(timing)
     }
 
-    /// The state of a former owner. Its grace periods may not have arrived yet if either speaker has just started. A
-    /// speaker with the profile `auto` then assumes that the former owner has that profile too, and is alive.
+    /// The state of a former owner. Its grace periods arrive by gossip, so they may be unknown just after either
+    /// speaker has started. If this speaker has the failover profile `auto`, it fills the gap: it assumes that the
+    /// former owner is alive and uses `auto` too.
     fn state_of(&self, former: FormerOwner<'_>, candidates: Candidates<'_>) -> PeerState {
         let mut peer = self.peers.get(former.node).copied().unwrap_or_default();
         if self.auto_since.is_none() || peer.asks_for_grace() {
@@ -236,9 +239,11 @@ impl Waits {
     }
 }
 
-/// Whether this node is excluded or drained, and should wait for the speaker of `node` to restart. Such a node
-/// takes VIPs as a last resort when no other can, but a speaker that has just exited on a running node will
-/// probably return.
+/// Whether this node should wait for the speaker of `node` to restart, instead of acting as a last resort.
+///
+/// For example, this node is drained, and the speaker of the only other node exits for an upgrade. A drained node
+/// takes VIPs when no other can. But the other node's kernel still answers, so its speaker will probably return, and
+/// moving the VIPs would break their connections for nothing.
 pub(crate) fn last_resort_awaits_restart(
     now: Time,
     node: &NodeName,

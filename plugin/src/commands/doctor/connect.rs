@@ -161,7 +161,8 @@ impl Connection {
     }
 }
 
-/// The first port of every address, then the second, and so on.
+/// The ports to try: the first port of every address, then the second, and so on. A truncated list thus still covers
+/// as many addresses as possible.
 ///
 /// Only allocated addresses count, so that a Service's author cannot direct the connections to another host.
 fn targets(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Target> {

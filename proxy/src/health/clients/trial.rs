@@ -45,7 +45,8 @@ pub(super) struct Attempt<P> {
     pub(super) endpoint: SocketAddr,
 }
 
-/// The IDs of an attempt's probes. An application need not answer a datagram, so a SYN tests the way back for UDP too.
+/// The IDs of an attempt's probes. For a UDP port there are two. The datagram tests the way to the pod. An
+/// application need not answer it, so a SYN, which the pod's kernel answers, tests the way back.
 #[derive(Clone, Copy)]
 pub(super) struct Sent {
     tcp: u16,
@@ -163,7 +164,8 @@ impl Sent {
         if !results.contains(&(request, Delivered)) {
             return Some(Cause::ForwardFilter);
         }
-        // A policy that admits only the UDP port drops the SYN, which leaves the way back untested.
+        // The datagram passed but the SYN did not, as with a policy that admits only the UDP port. The way back is
+        // then untested, so assume that it works.
         if !self.passed(results, Delivered) {
             return None;
         }

@@ -1,7 +1,11 @@
 //! The nftables table that sends other nodes' probes back, and records how far this node's probes get.
 //!
-//! It is separate from the steering table, so that a new process can probe while the previous one's rules steer. A
-//! probe carries its [`ProbeKind`] and its sender's node ID. `Pass` records that it has reached a checkpoint.
+//! Firewalls and routes can block steered packets. To find out, the proxy sends probes that resemble such packets,
+//! and has a peer return them. A probe carries its [`ProbeKind`] and its sender's node ID. At each *checkpoint* on
+//! its way, a `Pass` statement records it for the proxy to read.
+//!
+//! This table is separate from the steering table, so that a new process can probe while the previous one's rules
+//! steer.
 //!
 //! | Probe | Kinds | Way |
 //! |---|---|---|
@@ -9,14 +13,17 @@
 //! | Trial, which imitates a client | `Direct`, `Masqueraded` | The same, and then on to a local pod |
 //! | Firewall control | `Routed` | To a peer, whose kernel routes it back |
 //!
+//! A path probe tests the network between two nodes, and a trial tests the way to a pod. A firewall control is for
+//! comparison: it shows whether a peer forwards packets that this node's firewall drops.
+//!
 //! For example, n1 sends a trial with the TTL of [`Phase::Probe`] ([`sent`]). n2 sends it back with the TTL of
-//! [`Phase::Returned`] ([`probed`]). n1 admits it ([`returned`]), translates it to a pod ([`translate`]), sees it pass
-//! the firewall ([`delivered`]), and records and drops the pod's reply ([`replied`]).
+//! [`Phase::Returned`] ([`probed`]). n1 admits it ([`returned`]), translates it to a pod ([`translate`]), sees it
+//! pass the firewall ([`delivered`]), and records and drops the pod's reply ([`replied`]).
 //!
 //! Any client can copy a probe's headers, and have a peer return the copy. A packet with this node's ID therefore
 //! counts in only two cases, and is otherwise just dropped:
 //!
-//! - Its source is the dummy address, which no client has.
+//! - Its source is the *dummy address* (192.0.0.8 or 100::1), which is reserved, so no client has it.
 //! - It belongs to a trial that this node has just sent, and is the first such packet to return.
 //!
 //! Each rule runs from left to right until a statement does not match. `phase` matches a TTL, and `Enter` sets it.
@@ -52,8 +59,9 @@ pub(super) fn is_own_trial(host: &Host) -> Rule {
     vec![phase(Phase::Returned), sent_by(host), TRIAL]
 }
 
-/// The probe table. `targets` are the endpoints of recent trials, each with the number by which its probes name it.
-/// Keeping recent ones saves nftables transactions, each of which interrupts other programs' reading of the rules.
+/// Builds the probe table. A trial's probe carries a number that selects a pod, and `targets` has each endpoint's
+/// number. It includes the endpoints of recent trials, so that repeating a trial needs no nftables transaction. Every
+/// transaction interrupts other programs that are reading the rules.
 ///
 /// Every hooked chain costs every packet some time, so the chains for trials exist only while there are targets.
 pub(crate) fn ruleset(host: &Host, targets: &BTreeMap<SocketAddr, u16>) -> Ruleset {
@@ -102,9 +110,10 @@ fn sent(host: &Host) -> Vec<Rule> {
             TRIAL,
             Add(Set::Trials),
         ],
-        // A notice is the packet that tells peers about a flow.
+        // A notice is a packet that tells the peers which node serves a flow.
         vec![phase(Phase::Notice), ProbeFrom(NOTICE_TAG), NoTrack],
-        // A heartbeat to this node's own rules gets no reply, so a full conntrack table would evict its entry.
+        // The proxy shows its own rules that it runs by sending them proxy heartbeats. These get no reply, so a full
+        // conntrack table would evict their entry.
         vec![HeartbeatTo(own, Heartbeat::Serving), NoTrack],
     ]
 }
@@ -140,15 +149,15 @@ fn probed(host: &Host) -> Vec<Rule> {
 /// Records this node's probes. Only genuine trials go on, so the later chains can trust the node's ID.
 fn returned(host: &Host, has_trials: bool) -> Vec<Rule> {
     let mut rules = vec![vec![NotTtl(Phase::Returned.only()), DROP]];
-    // Count only path probes from the dummy address. A client could forge one from this node's own address, by having
-    // kube-proxy masquerade its packet.
+    // A path probe counts only if it has the dummy source address. This node's address would prove nothing, because
+    // kube-proxy gives that source to the clients' packets that it masquerades.
     rules.push(vec![has_dummy_source(host), is_kind(Syn), Pass(Returned)]);
     rules.push(vec![has_dummy_source(host), is_kind(Ack), Pass(AckReturned)]);
     if has_trials {
         rules.extend([
             // Only the first packet with a probe's ID may go on.
             vec![HasPassed(Returned), DROP],
-            // A trial without a peer skips the output hook.
+            // Without a peer, a trial arrives by loopback and skips the rules of `sent`. List it here instead.
             vec![TRIAL, FromLoopback, Add(Set::Trials)],
             vec![
                 TRIAL,
@@ -202,7 +211,7 @@ fn replied(host: &Host) -> Vec<Rule> {
     rules.extend([
         on_reply(&[Tcp(TcpFlags::Reset), Pass(Refused)]),
         on_reply(&[Pass(Replied)]),
-        // Retransmissions outlast the trial's element in the set.
+        // The pod may retransmit its reply after the trial has expired from `Trials`, so drop without that lookup.
         vec![SourcePort(host.probe_port), ProbeReply, DROP],
     ]);
     rules

@@ -1,8 +1,11 @@
 //! Keeps a VIP in place between an edit of its pool and the controller's rewrite of its claim.
 //!
-//! A pool has named `layer2` *entries*, and the controller writes to each claim the *list* of entries that select
-//! its Services. After an edit, the pool and the claim arrive in either order, and far apart if the controller is
-//! down. While a claim's list does not match its pool, the claim keeps the entries from when it last did.
+//! A pool's named `layer2` *entries* say which nodes and interfaces may announce. The controller evaluates their
+//! Service selectors, and writes the names of the matching entries to each claim, as its *list*. A speaker looks
+//! those names up in the pool.
+//!
+//! After an edit, the new pool and the new claim arrive in either order, and far apart if the controller is down. In
+//! between, the list may not match the pool. The speaker then uses the last versions that did match.
 //!
 //! For example, a user renames the entry `lan` to `office`. The claim still lists `lan`, which no longer exists, so
 //! its VIP would be withdrawn. This module keeps using the nodes and interfaces of `lan` until the claim lists
@@ -35,8 +38,10 @@ pub(super) struct PoolEdits {
 struct Match {
     claim: Arc<ClaimInfo>,
     entries: Arc<Entries>,
-    /// The pool's entries when the claim's current list first matched them. This is the newest version that the
-    /// controller is assumed to have evaluated. A selector that was added later can still change the list.
+    /// The version of the pool from which the controller presumably computed the list: the first that matched it.
+    ///
+    /// This can be older than `entries`. Suppose that a user adds an entry with a Service selector. The old list
+    /// still matches, because the selector might not select this Service. But the controller may yet add the entry.
     evaluated: Arc<Entries>,
 }
 
@@ -117,8 +122,8 @@ impl Match {
         self.claim.pool == claim.pool && listed_entries(&self.claim).eq(listed_entries(claim))
     }
 
-    /// Whether the pool was edited without adding an entry or changing a Service selector. No entry can then
-    /// replace the removed ones, so the edit takes effect without the controller.
+    /// Whether every remaining entry has the name and Service selectors that the controller has already evaluated.
+    /// The controller can then only shorten the claim's list, so there is no replacement entry to wait for.
     fn has_only_lost_entries(&self, claim: &ClaimInfo, entries: &Entries) -> bool {
         self.has_list_of(claim)
             && entries

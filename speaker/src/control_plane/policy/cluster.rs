@@ -17,8 +17,8 @@ use crate::control_plane::Args;
 /// How long a starting node looks for peers. With an incomplete list, it could take a VIP from a live owner.
 const DISCOVERY: Duration = Duration::from_secs(2);
 
-/// How long `--take-over` leaves the VIP to another host. That host may be a node whose pod is about to start, and
-/// then no client has to change nodes.
+/// How long `--take-over` leaves the VIP to another host that answers for it. Suppose that kube-vip holds the VIP on
+/// n1, and FerroLB starts on n2 first. If n1's pod starts within this time, n1 keeps the VIP and its clients.
 pub(super) const TAKE_OVER_DELAY: Duration = Duration::from_secs(30);
 
 /// The name of the only advertisement, which has this node's `--interface` patterns.

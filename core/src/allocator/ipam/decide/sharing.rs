@@ -3,12 +3,13 @@
 //! A Service's *terms* are its sharing key, ports, traffic policy and pod selector. An *intended holder* is a Service
 //! that a decision has given the address. The stored claim follows later, so it may list other Services.
 //!
-//! A Service that joins or changes must fit the accepted terms of the current holders. The holder whose
-//! change breaks compatibility is therefore the one that leaves, in any order of events. The claim
-//! records the terms, so this also holds after a restart. `sharing_grace` delays that departure.
+//! A holder's *accepted* terms are those with which it last passed this check. The claim records them, so they
+//! survive a restart. A new or edited Service is compared with the other holders' accepted terms. If an edit causes a
+//! conflict, the edited Service is therefore the one that leaves, whichever is checked first. The module
+//! `sharing_grace` delays that departure.
 //!
-//! A former holder that the claim still lists may have the address in its status. A joining Service must
-//! fit both its recorded and its current terms.
+//! A Service that is leaving may still have the address in its status, for as long as the claim lists it. A joining
+//! Service must therefore fit that Service too: both its terms in the claim and those in its current spec.
 //!
 //! For example, A on port 80 and B on port 443 share an address, and B is edited to use port 80. B's new terms
 //! are checked against A's and fail. A is checked against B's accepted terms, still port 443, and keeps the
@@ -79,11 +80,11 @@ impl Joiner<'_> {
 }
 
 impl AddressState {
-    /// Whether the claim still lists a former holder, and any other Service's entry conflicts with `terms`.
+    /// Whether the Service must wait for a former holder to leave the claim before it can be granted the address.
     ///
-    /// A claim never lists conflicting entries, so it may be unable to list the Service until the former holder
-    /// has left. That holder leaves only once the claim of its own new address lists it. If the address were
-    /// granted now, two Services that move to each other's address could wait forever.
+    /// This prevents a deadlock. Suppose that A and B cannot share, and swap addresses. A leaves its old claim only
+    /// once its new claim lists it. But a claim never lists conflicting Services, so B must leave that claim first. B
+    /// waits for A in the same way.
     pub(super) fn is_blocked_by_release(&self, key: &ServiceKey, terms: &SharingSpec) -> bool {
         let lists_former_holder = self.other_claim_entries(key).next().is_some();
         if !lists_former_holder {
@@ -100,7 +101,7 @@ impl AddressState {
         }
         let is_holder = self.holders.contains_key(joiner.key);
         let record = self.claim_entry_of(joiner.key);
-        // The namespace restriction applies only to Services that join.
+        // The pool may forbid sharing across namespaces. That keeps new Services out, but evicts no holder.
         let sharing = if is_holder || record.is_some() {
             Sharing::CrossNamespace
         } else {

@@ -96,7 +96,7 @@ impl Inventory {
         (self.v4.unused(), self.v6.unused())
     }
 
-    /// Whether there is any address of a family, free or not.
+    /// Whether automatic allocation can use any address of this family, free or not.
     pub(super) fn covers(&self, family: Family) -> bool {
         match family {
             Family::V4 => self.v4.covered > 0,

@@ -41,7 +41,8 @@ pub(super) fn remove_holders(
     staying: &[Holder],
     gate: &mut impl ReleaseGate,
 ) -> Option<Call> {
-    // A sole holder need not wait for its cleanup, because the claim keeps naming it as `lastHolder`.
+    // A claim must name a Service until that Service is cleaned up. A Releasing claim still names one Service, as
+    // `lastHolder`, so the release of a sole holder can begin before its cleanup.
     if let [last] = claim.spec.holders.as_slice() {
         let may_begin = gate.may_begin_release(cx, &last.service, claim.spec.address);
         return may_begin.then(|| begin_release(claim, cx.now.wall));

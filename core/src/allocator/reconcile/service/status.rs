@@ -5,8 +5,12 @@
 //! that ingress, a True condition "192.0.2.10 from pool lan", and the annotation `lan`. A refused Service gets a
 //! False condition with the cause.
 //!
-//! `must_write` forces a patch even if nothing differs. That changes the resource version, so that an earlier
-//! patch, which timed out or came from a previous leader, can no longer be applied.
+//! A patch that timed out, or that a previous leader sent, may still reach the API server later. Every patch names
+//! the resource version that it expects, so any newer write makes it fail. `must_write` forces such a write even if
+//! nothing differs.
+//!
+//! The annotation and condition also mark the Service's finalizer as FerroLB's. Other load balancers use the same
+//! finalizer name, so the name alone does not show who may remove it.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -102,9 +106,9 @@ impl ServiceView<'_> {
             if !lists_service || self.claims.is_uncertain(*address) {
                 return false;
             }
-            // An earlier write that releases the claim may still be on its way. Before the address first enters
-            // the status, we must have written ("fenced") the claim, so that such a write fails its version
-            // check.
+            // A previous leader's write that releases the claim may still be on its way. Writing the claim ourselves
+            // *fences* it: the resource version changes, so the delayed write fails. An address may enter the status
+            // only after that.
             self.claims.is_fenced(*address) || self.entry.has_in_status(*address)
         })
     }
@@ -248,8 +252,8 @@ impl ServiceView<'_> {
 
     /// The reason and message of a False condition.
     ///
-    /// If another client keeps reverting our writes, the message says so too. That warning comes first for a Service
-    /// with an address, which it keeps losing. For a Service without an address, the refusal comes first.
+    /// If another client keeps reverting our writes, the message also warns of that. The more urgent problem comes
+    /// first. For a Service with an address, that is the reverts. For a Service without one, it is the refusal.
     fn refusal(&self, progress: &ServiceProgress) -> Option<Refusal> {
         let decision = &self.entry.decision;
         let Some(reverts) = progress.reverts.warning() else {
