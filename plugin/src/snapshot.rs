@@ -43,7 +43,8 @@ pub(crate) use self::service::{ingress, service_condition};
 use crate::client::{Client, Parsed, Selector, Unreadable, is_forbidden};
 use crate::finding::Finding;
 
-/// Everything that a command has read from the API server. Reports are pure functions of a snapshot.
+/// Everything that a command has read from the API server. Commands compute their findings from it without further
+/// I/O.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Snapshot {
     pub(crate) lacks_crds: bool,

@@ -1,11 +1,15 @@
 //! The interface between the datapath's state machine and the node's nftables, conntrack and sockets.
 //!
-//! The `kernel` module implements it for Linux, and the tests implement it with a model. Terms:
+//! The proxy forwards no client packet itself. It installs nftables rules that do, and learns about the traffic from
+//! the sets that those rules fill.
+//!
+//! The `kernel` module implements this interface for Linux, and the tests implement it with a model. Terms:
 //!
 //! - A *frontend* is a VIP with a protocol and a port, and a *flow* is one client's connection to it.
 //! - A *permit* is an expiring set element without which the rules do not steer. The proxy keeps renewing it, so the
 //!   rules survive a restart of the proxy, but stop after an uninstall.
-//! - A *notice* is a packet that tells a peer that a flow is on this node.
+//! - A *notice* is a packet that tells a peer that a flow is on this node. The peer then forwards that flow here,
+//!   instead of treating it as new.
 //! - A *probe* is a packet with which the proxy tests whether a client's packet would get through.
 
 mod notices;
@@ -43,8 +47,8 @@ pub(crate) trait Backend {
     /// Renews the permits. After an error, the next [`Self::apply`] installs everything again.
     fn renew(&mut self) -> Result<()>;
 
-    /// Renews a permit of the rules that the previous process left, provided that one of their permits is still
-    /// valid.
+    /// Keeps the previous process's rules in force while this process cannot build its own. Does nothing once all
+    /// their permits have expired.
     fn renew_inherited(&mut self, permit: Permit) -> Result<()>;
 
     /// Returns false if another program has changed the rules. They are installed again by the next
@@ -54,7 +58,7 @@ pub(crate) trait Backend {
     /// Deletes the steering and probe rules.
     fn remove(&mut self) -> Result<()>;
 
-    /// Leaves the rules in force until their permits expire.
+    /// Stops maintaining the rules. They stay in force until their permits expire.
     fn abandon(&mut self);
 
     fn send(&mut self, probe: &Probe) -> Result<(), SendError>;
@@ -65,7 +69,8 @@ pub(crate) trait Backend {
     /// Whether the node has a route to `address` that is neither a blackhole nor unreachable.
     fn has_route(&self, address: IpAddr) -> bool;
 
-    /// The name of each set that traffic fills, and whether it has lacked room within the last minute.
+    /// The rules add flows and clients to sets of limited size. Returns each such set's name, and whether it was full
+    /// within the last minute.
     fn overflows(&mut self) -> Vec<(String, bool)>;
 
     /// Samples the traffic of the last seconds.
@@ -74,14 +79,17 @@ pub(crate) trait Backend {
     /// Connections to this node's endpoints that were lately refused, or whose SYN has had no prompt reply.
     fn failed_connections(&mut self) -> BTreeSet<Flow>;
 
-    /// The UDP flows from outside that this node has left to kube-proxy for lack of an endpoint.
+    /// The external clients' UDP flows that the rules left to kube-proxy because their port had no live endpoint.
+    /// Once an endpoint is back, the proxy deletes their conntrack entries, so that they are steered again.
     fn diverted(&mut self) -> BTreeSet<Flow>;
 
-    /// Whether some proxy has current cluster state: its heartbeats say that its API watches work.
+    /// Whether a recent proxy heartbeat says that its sender's API watches work. If this proxy's watches fail, that
+    /// tells a local fault from an outage of the API server.
     fn hears_current_proxy(&mut self) -> bool;
 
-    /// Whether segments of unknown connections have arrived lately while no peer answered. Such *strays* show that
-    /// this node's own link works.
+    /// Whether *strays* have arrived lately: segments of unknown connections, at a time when no peer answers. Either
+    /// the peers are dead, or this node is cut off. Strays show that the peers' clients reach this node, so its own
+    /// link works.
     fn has_strays(&mut self) -> bool;
 
     /// Looks a flow up in conntrack.
@@ -90,13 +98,15 @@ pub(crate) trait Backend {
     /// Deletes conntrack entries in the background, so that the next packet of each flow is steered as a new flow's.
     fn forget(&mut self, flows: Vec<Stale>);
 
-    /// Starts to look for open flows of these frontends, in the background.
+    /// Starts to search conntrack for open flows of these frontends, in the background. Flows can outlast a
+    /// frontend's last local endpoint, and the peers must keep forwarding them here until they end.
     fn scan(&mut self, frontends: BTreeSet<Frontend>);
 
     /// The result of [`Self::scan`]: the frontends that may have open flows. `None` until the scan has ended.
     fn scanned(&mut self) -> Option<BTreeSet<Frontend>>;
 
-    /// Sends notices in the background. If an earlier batch is still running, these wait for a later call.
+    /// Sends notices for idle flows, in the background. The rules cannot, because they act only when a packet
+    /// arrives. If an earlier batch is still running, these notices wait for a later call.
     fn replay(&mut self, replays: Replays);
 }
 
@@ -141,8 +151,8 @@ pub(crate) struct Traffic {
     pub(crate) unanswered: BTreeSet<Flow>,
     /// The connections whose client repeated its SYN over a second ago.
     pub(crate) retried: BTreeSet<Flow>,
-    /// The clients to which a SYN-ACK or a UDP reply has left, and the active clients that have individually fallen
-    /// back to kube-proxy.
+    /// The clients to which this node has sent a SYN-ACK or a UDP reply. A client that has individually fallen back
+    /// to kube-proxy is also listed while it has traffic.
     pub(crate) served: BTreeSet<Subject>,
     /// The clients that have repeated a SYN or sent a datagram, and whose reply waits for ARP or NDP.
     pub(crate) unresolved: BTreeSet<Subject>,
@@ -157,7 +167,8 @@ pub(crate) enum FlowState {
     Answered,
 }
 
-/// Selects the flows whose conntrack entries to delete.
+/// Selects the flows whose conntrack entries to delete. An entry fixes a flow's translation at its first packet, so
+/// changed rules apply to that flow only once the entry is gone.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stale {
     /// UDP sessions and unanswered SYNs of a removed endpoint. An established TCP connection ends by itself.
@@ -168,7 +179,8 @@ pub(crate) enum Stale {
     Connecting(SocketAddr),
     /// Unanswered SYNs.
     Unanswered(Frontend),
-    /// Flows without a translation or a reply. They arrived while the rules were missing, and would hide the real flow.
+    /// Flows without a translation or a reply, whose packets arrived while the rules were missing. Their entries make
+    /// them look local, although they may be on another node.
     Untranslated(Frontend),
     /// All flows without a reply. An old copy of the rules may have translated them to a pod that is gone.
     Unreplied(Frontend),

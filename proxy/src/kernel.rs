@@ -1,12 +1,16 @@
 //! The Linux back end: nftables and conntrack over netlink, a raw socket, and the node's interfaces.
 //!
-//! [`Kernel`] implements [`Backend`], which documents the methods, for one IP family. Information flows both ways:
-//! the proxy installs rules, and the rules record probes, heartbeats and samples of traffic in nftables sets that the
-//! proxy reads. An *audit* compares a table with what the proxy installed, to detect changes by other programs.
+//! [`Kernel`] implements [`Backend`], which documents the methods, for one IP family. The proxy installs rules, and
+//! the rules answer through nftables sets: they add an expiring element for each packet of interest, and the proxy
+//! lists the set later.
 //!
 //! For example, `send` emits a probe that imitates a client. The probe rules add its ID to [`Set::Results`] at each
-//! hook that it passes, and `results` reads that set. The steering rules work only while their *permits* last, which
-//! are expiring set elements that `renew` refreshes.
+//! hook that it passes, and `results` reads that set.
+//!
+//! - A *permit* is an expiring set element that the steering rules need in order to work. `renew` refreshes it.
+//! - A *proxy heartbeat* is a datagram that each proxy sends to its own node and its peers. Rules outlive their
+//!   proxy, and learn from these datagrams which proxies still run.
+//! - An *audit* compares a table with what the proxy installed, to detect changes by other programs.
 
 mod audit;
 mod changes;
@@ -81,11 +85,12 @@ pub(crate) struct Kernel {
     network: Option<Network>,
     /// Reads the kernel's ARP and NDP table.
     neighbors: rtnetlink::Socket,
-    /// Tells the peers about this node's idle flows, in the background.
+    /// Tells the peers which idle flows are on this node, so that they forward the next packet here.
     replayer: Replayer,
     /// When the next full audit is due.
     audit_at: Duration,
-    /// The peers' states. A change interrupts an audit, which would otherwise delay the removal of a dead node.
+    /// The peers' states. An audit of a large table is slow and blocks rule updates. It is therefore interrupted when
+    /// a peer's state changes, so that a dead node is removed from the rules at once.
     peers: watch::Receiver<Peers>,
 }
 
@@ -112,7 +117,8 @@ impl Kernel {
         })
     }
 
-    /// Installs the probe rules. If the kernel accepts their way of `forwarding`, the steering rules use it too.
+    /// Installs the probe rules. `forwarding` is the kernel feature that passes a packet unchanged to another node:
+    /// `nft_dup` or `xt_TEE`. If the kernel accepts it, the steering rules use it too.
     fn install_probe_rules_with(&mut self, host: &Host, forwarding: Forwarding) -> Result<()> {
         self.probes.scope.forwarding = forwarding;
         self.probes
@@ -256,9 +262,9 @@ impl Backend for Kernel {
     }
 
     fn abandon(&mut self) {
-        // The node has lost its address, so no heartbeat will reach its rules. The rules would conclude that the
-        // peers may be dead, and send every new flow to a local pod. They do so only for the ports in
-        // `Set::Hosted`, so empty that set. The flush fails harmlessly if there are no rules.
+        // Rules that receive no proxy heartbeat assume that the peers may be dead. They then send new flows to a
+        // local pod, for the ports in `Set::Hosted`. Here the proxy heartbeats stop only because this node has lost
+        // its address, so empty that set. The flush fails harmlessly if there are no rules.
         let _ = self.steering.flush(Set::Hosted);
         for table in [&mut self.steering, &mut self.probes, &mut self.ingress] {
             table.abandon();
@@ -323,9 +329,9 @@ impl Backend for Kernel {
                 .filter_map(|key| set::subject(table_family(self.family), key)),
         );
         let retried = self.flows(Set::Retries, Duration::from_secs(1));
-        // Find the clients that are certainly present: UDP clients that were just served, and TCP clients that
-        // repeat their SYN. A TCP reply proves nothing, because a pod also repeats its SYN-ACK to a client that has
-        // vanished.
+        // Failing ARP or NDP is a fault only if the client is still there. So consider only clients that have just
+        // sent something: a UDP request that got a reply, or a repeated SYN. A TCP reply does not show that, because
+        // a pod also repeats its SYN-ACK to a client that has vanished.
         let udp = served
             .iter()
             .copied()
@@ -354,8 +360,8 @@ impl Backend for Kernel {
     }
 
     fn hears_current_proxy(&mut self) -> bool {
-        // A proxy is current if its API watches work. The rules record the heartbeats of all current peers under
-        // one key, the ID of a dummy address.
+        // A proxy is current if its API watches work, and says so in its proxy heartbeats. The rules record those
+        // under one shared key, the ID of a dummy address, whichever peer sent them.
         let key = node_id(dummy_address(self.family)).to_ne_bytes();
         self.steering.keys(Set::Heartbeats).contains(&key.into())
     }

@@ -11,8 +11,9 @@
 //! The *source* supplies the VIPs and nodes: from the API server for Services, or from flags for the control plane
 //! VIP.
 //!
-//! On SIGTERM, `stopping` is requested. After the handover delay, `shutdown` makes the protocol thread hand its
-//! VIPs over. Then `finish` tells the source to complete its writes and end.
+//! Shutdown uses three signals in sequence. SIGTERM triggers `stopping`. `shutdown` follows after the *handover
+//! delay*, in which a control plane VIP's requests can finish, and makes the protocol thread hand its VIPs over. Then
+//! `finish` tells the source to complete its writes and end.
 
 use std::thread;
 use std::time::Duration;
@@ -70,7 +71,8 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     run_with(args.into())
 }
 
-/// Like [`run`], with any failover profile.
+/// Like [`run`], with the settings that `Args` cannot express: further failover profiles, the state file and the
+/// address check.
 ///
 /// # Errors
 /// As for [`run`].

@@ -14,7 +14,7 @@ use super::update::{CachedClaim, CachedNode, CachedPool, CachedService, Update};
 use crate::bgp::PodState;
 use crate::checks::failures::NodeChecks;
 
-/// The needed fields of every watched object. A standby maintains it too.
+/// The needed fields of every watched object. A follower (a replica that is not the leader) maintains it too.
 #[derive(Debug, Default)]
 pub(super) struct Cache {
     pub(super) services: Index<CachedService>,

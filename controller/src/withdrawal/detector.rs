@@ -1,5 +1,9 @@
 //! Decides when a node is dead and when it is back, without I/O.
 //!
+//! kube-proxy keeps using a dead node's pods until Kubernetes marks the Node NotReady. The speakers notice much
+//! sooner, and each lists its silent peers in its NodeState. The controller verifies that, and marks the pods not
+//! ready.
+//!
 //! A Ready node is a *suspect* while a majority of all speakers report it silent. Those speakers are its *witnesses*.
 //! In each round, the controller probes the suspect and some witnesses by connecting to their kubelets. The suspect
 //! is dead, and its pods are *withdrawn* from their Services, after [`SILENT_ROUNDS`] rounds without a sign of life:
@@ -33,7 +37,8 @@ const SILENT_ROUNDS: u32 = 41;
 /// The rounds before a failed withdrawal is repeated.
 const RETRY_ROUNDS: u32 = 5;
 
-/// How long a sign of life counts. Kubelets renew their Lease every 10 s, so a live suspect is not probed again.
+/// How long a sign of life suspends the probes. This exceeds the 10 s between a kubelet's Lease renewals, so a
+/// suspect that keeps renewing is not probed again.
 const ALIVE_FOR: Duration = Duration::from_secs(15);
 
 /// A renewal that arrives this early in a suspicion may have been sent before the failure.
@@ -85,7 +90,8 @@ struct Suspect {
     since: Time,
     /// The witnesses to probe. Empty if the node was withdrawn and no majority reports it silent any more.
     witnesses: Vec<String>,
-    /// Whether the suspect's speaker reports one of the witnesses silent, which is a sign of life.
+    /// Whether the suspect's NodeState lists one of the witnesses as silent. In a partition each side lists the
+    /// other, whereas a dead node writes nothing. So this is a sign of life.
     reports_a_witness: bool,
     /// When the last sign of life expires.
     alive_until: Time,
@@ -102,7 +108,7 @@ enum Suspicion {
 }
 
 impl Detector {
-    /// Takes the current reports. A NotReady node is left to Kubernetes.
+    /// Updates the suspects from the silent peers in each NodeState. A NotReady node is left to Kubernetes.
     pub(super) fn update(&mut self, now: Time, members: &BTreeMap<&str, Member<'_>>) {
         let ready = || members.iter().filter(|(_, member)| member.is_ready);
         let is_majority = |voters: &Vec<&str>| voters.len() * 2 > members.len();

@@ -3,8 +3,14 @@
 //! A *check* either resolves a VIP by ARP or NDP (the stage `Resolve`), or connects to it by TCP (`Connect`). It runs in
 //! *rounds* of 1.5 s, and shows whether clients can use the VIP through this node.
 //!
-//! Every round has a *test*, which a peer (the *prober*) sends to the VIP through this node. After a test has failed,
-//! the next rounds add a *comparison*: the other probes below, each of which rules out a cause outside this node.
+//! A node cannot test itself from outside, so it asks a peer, the *prober*, to act as a client. The prober connects
+//! *through* a node by sending to that node's MAC address. This works whether or not the node owns the VIP.
+//!
+//! Every round has a *test* of the VIP through this node. If the test fails, the fault may still lie elsewhere. The
+//! next rounds therefore add a *comparison*: the other probes below, each of which rules out one such cause.
+//!
+//! For example, n2 cannot connect to the VIP through n1. It then also connects through n3, as a *control*. If that
+//! fails too, moving the VIP off n1 would not help.
 //!
 //! | Probe | Sent by | Through | To | Rules out |
 //! |---|---|---|---|---|
@@ -73,7 +79,8 @@ pub(super) struct Comparison {
     pub(super) pod_probes: Vec<Task>,
     /// Present only for connections to a VIP with several pods.
     pub(super) loss_probe: Option<Task>,
-    /// Whether clients would also see a difference between the test and the control.
+    /// Whether a failed test beside a successful control means that clients fail too. If false, the difference may be
+    /// an artifact of probing, and this node is not blamed.
     pub(super) represents_clients: bool,
 }
 
@@ -126,7 +133,8 @@ impl<'a> RunnableCheck<'a> {
         })
     }
 
-    /// A hash of the ports and pods, which reveals a change that the service proxies may not have applied yet.
+    /// A hash of the ports and pods, for noticing a change between rounds. Just after a change, a test may fail only
+    /// because kube-proxy has not caught up.
     pub(super) fn target_hash(self) -> u64 {
         BuildHasherDefault::<DefaultHasher>::new().hash_one(self.target)
     }
@@ -197,7 +205,8 @@ impl<'a> RunnableCheck<'a> {
                 comparison.loss_probe = Some(test_path.task(own_address, &[KUBELET_PORT], 2 * SAMPLE_SIZE));
             }
             let is_steered = ownership.is_steered(self.vip);
-            // The test always comes from a peer, so a control from this node has another source address.
+            // Without a third candidate, this node sends the control itself. The test and the control then have
+            // different source addresses.
             let has_two_probers = control_path.is_some_and(|path| path.from.node == self.local.node);
             comparison.represents_clients =
                 represents_clients(target, is_steered, has_several_pods, has_two_probers);

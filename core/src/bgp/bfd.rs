@@ -142,7 +142,7 @@ impl Intervals {
     }
 }
 
-/// The settings of a session that two peers share: the stricter value of each field.
+/// Merges the settings of two BGPPeers that share one BFD session, by taking the stricter value of each field.
 pub fn strictest(one: Bfd, other: Bfd) -> Bfd {
     Bfd {
         receive_interval: one.receive_interval.min(other.receive_interval),

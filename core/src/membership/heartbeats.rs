@@ -8,15 +8,18 @@
 //!    |----------50---------100---------125---------150---------175 ms----------|
 //! ```
 //!
-//! Heartbeats are aligned: a member that receives one shortly before its own is due sends at once, so the CPU
-//! leaves its idle state once per interval. Among many owners, it then delays reading until they have sent theirs.
+//! Two measures save CPU wake-ups. First, owners *align* their heartbeats: if n1 receives n2's shortly before its own
+//! is due, n1 sends at once. Soon all owners send at the same moment. Second, an owner that monitors many others
+//! waits 1.5 ms after sending, and then reads their heartbeats in one batch.
 //!
-//! Any datagram from the member proves that it is alive, as does a peer's report of a later datagram. A member
-//! without VIPs sends no heartbeats: its failure affects no client, and SWIM detects it.
+//! Any datagram from a member proves that it is alive. So does an *indirect probe*: n1 asks n3 about the silent n2,
+//! and n3 replies that it has heard n2 more recently than n1 has.
 //!
-//! SWIM, the general membership protocol, can be wrong: it probes only over UDP, and a peer that cannot receive tells
-//! the group that all others are down. A member that SWIM declares down therefore stays up as long as it is heard or
-//! answers this module's probes. It is monitored until SWIM considers it up again.
+//! A member without VIPs sends no heartbeats. Its failure affects no client, so SWIM is fast enough.
+//!
+//! This module also verifies the verdicts of SWIM, the general membership protocol. SWIM can be wrong: it probes only
+//! over UDP, and a node that receives nothing declares all others down. So when SWIM declares n2 down, n1 starts to
+//! monitor n2, and keeps it up as long as it is heard or answers probes. That lasts until SWIM considers n2 up again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -155,8 +158,8 @@ impl Heartbeats {
         }
     }
 
-    /// Handles a watcher's report that a member is down. An existing monitor is unaffected; otherwise the member is
-    /// probed first.
+    /// Handles a watcher's message that a member is down. This node probes the member before believing that. If it
+    /// monitors the member already, its own timeout decides.
     pub(super) fn suspect(&mut self, node: &NodeName, heard_ago: Duration, now: Time) {
         if self.members.contains(node) {
             self.monitor(node, heard_ago, now);

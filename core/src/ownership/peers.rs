@@ -1,13 +1,18 @@
 //! Tracks which peers are live, and holds the profile and records that each has published.
 //!
-//! A peer is live while membership reports it up, or if it was heard recently and after membership last reported it
-//! down. A peer that left stays down until it restarts. Its published state is dropped when it stops being live.
+//! Each speaker runs the election on its own copy of what its peers publish:
 //!
-//! A peer's *profile* has its stage and interfaces, and its *records* say which VIPs it owns. A *digest* is a periodic
-//! message with the latest versions of both, from which this node learns whether its copy is complete.
+//! - A peer's *profile* describes its node, including its interfaces and its *stage*: `Starting`, `Syncing`, `Ready`
+//!   to take VIPs, or `Draining` before it exits. It is unrelated to the failover profile.
+//! - Its *records* say which VIPs it owns. They form a table whose version grows with each change.
+//! - Its *digest* is a periodic message with the latest versions of both. It reveals any update that was lost.
 //!
-//! *Membership* is the SWIM failure detector. A [`Boot`] identifies one instance of a speaker, and grows with each
-//! restart.
+//! The copy is kept only while the peer is *live*. Normally *membership*, the failure detector, decides that. But a
+//! peer's messages can arrive before membership reports it up, so each message also makes it live for a short time.
+//! Such a peer is *only heard*.
+//!
+//! A [`Boot`] identifies one instance of a speaker, and grows with each restart. An instance that has announced its
+//! exit never becomes live again.
 //!
 //! For example, a digest arrives from the unknown n2, and mentions version 8 of its table of records. n2 is now live,
 //! and is *synced* once the records up to version 8 have arrived. If membership does not report n2 up, and nothing more
@@ -60,7 +65,8 @@ pub enum MemberEvent {
 pub(crate) enum Liveness {
     /// The peer was down or unknown, and is now live.
     Joined,
-    /// Membership now knows a peer that was only heard so far. Earlier messages to it may have had no route.
+    /// A peer that was only heard is now up in membership. Messages that this node sent it before may have been
+    /// undeliverable.
     Routable,
     /// The peer failed or restarted while it had these records.
     Failed(Replica),
@@ -117,7 +123,7 @@ struct Published {
     behind_since: Option<Time>,
     /// `records` has been complete at least once.
     was_synced: bool,
-    /// When the peer last took a VIP, or else when it became ready.
+    /// When the peer last took a VIP, or else when it reached the stage `Ready`.
     progress_at: Option<Time>,
 }
 
@@ -187,7 +193,8 @@ impl Peers {
     pub(crate) fn record(&self, node: &NodeName, vip: IpAddr) -> Option<Record> {
         let peer = self.get(node)?;
         let entry = peer.published.records.get(vip)?;
-        // `standing` is the entry's state. Only an owner's has a slot: its position in the takeover order.
+        // The table also has entries for VIPs that the peer has released. Only the entry of an owned VIP has a slot,
+        // which is the peer's position in the takeover order.
         let slot = entry.standing.slot()?;
         Some(Record {
             epoch: entry.epoch,
@@ -220,8 +227,9 @@ impl Peers {
         self.live().all(|(_, peer)| peer.sent_digest_after(since))
     }
 
-    /// How long a peer's digest counts as recent: a little over two of the intervals at which it sends this node one.
-    /// In a large cluster, the peer needs several rounds to reach every node.
+    /// How long a peer's digest counts as recent. `timeout` is a little over two rounds of digests. A round reaches
+    /// only `DIGEST_FANOUT` nodes, so with 32 peers this node gets a digest every second round, and the lifetime
+    /// doubles.
     pub(crate) fn digest_lifetime(&self) -> Duration {
         let rounds = self.live().count().div_ceil(DIGEST_FANOUT).max(1);
         self.timeout * u32::try_from(rounds).unwrap_or(u32::MAX)
@@ -239,7 +247,8 @@ impl Peers {
         }
     }
 
-    /// Registers an [accepted](Self::accepts) instance. An instance that it replaces has failed.
+    /// Registers an [accepted](Self::accepts) instance. If the speaker has restarted, returns the failure of its
+    /// previous instance.
     pub(crate) fn register(&mut self, node: &NodeName, boot: Boot) -> Option<Liveness> {
         let peer = self
             .by_name
@@ -305,7 +314,8 @@ impl Peers {
         Some(oldest + self.timeout)
     }
 
-    /// Treats every peer's records as incomplete until it advertises its version again.
+    /// Treats every peer's records as incomplete until it advertises its version again. This is needed when a local
+    /// link comes up, because this node may have missed updates.
     pub(crate) fn resync(&mut self, now: Time) {
         for Peer { published, .. } in self.by_name.values_mut().filter(|peer| peer.is_live()) {
             published.advertised = None;
@@ -392,7 +402,8 @@ impl Peer {
         self.published.records.held() > 0
     }
 
-    /// When the peer last took a VIP, or else when it became ready.
+    /// When the peer last took a VIP, or else when it reached the stage `Ready`. A peer with recent progress gets
+    /// more time to take an unowned VIP before the next candidate does.
     pub(crate) const fn progress_at(&self) -> Option<Time> {
         self.published.progress_at
     }

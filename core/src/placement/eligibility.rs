@@ -1,11 +1,11 @@
 //! Decides which nodes may serve a VIP, independently of how it is announced.
 //!
-//! An excluded or drained Node is eligible only if no other Node could serve the VIP. That substitute needs a speaker,
-//! and a service proxy that is no less healthy.
+//! A Node that has the exclude label or was drained of its VIPs is a last resort: it is eligible only if it has no
+//! substitute. A substitute needs a speaker, and a service proxy (such as kube-proxy) that is at least as healthy.
 //!
-//! If the VIP is a Node's own address, only that Node is eligible, because its kernel answers for the address in any
-//! case. If the claim marks the VIP as such an address and the Node loses it, no Node is eligible, because DHCP may
-//! give the address to another host.
+//! A VIP can be a Node's own address. Only that Node is then eligible, because its kernel answers for the address
+//! anyway. The claim can mark a VIP as such an address. If the Node loses a marked address, no Node is eligible,
+//! because DHCP may give it to another host.
 //!
 //! Traffic policy Local requires a local endpoint, because proxies without one drop the traffic. If the
 //! Service has no endpoints at all, any node is eligible, so that clients get a fast rejection instead of a

@@ -136,8 +136,10 @@ impl Responder {
         conflict.ok_or(DropReason::NotAnnounced)
     }
 
-    /// Records a client's request for an address, which shows that the VIP is in use. The first two distinct
-    /// requesters are queued for [`Self::poll_asked`], because the first may only be a peer that checks the VIP.
+    /// Records a request for a VIP, so that the caller learns from [`Self::poll_asked`] that clients use it.
+    ///
+    /// One client is enough to show that. But peers also resolve the VIP, to check that its owner answers. The first
+    /// requester may be such a peer, so the second distinct requester is queued too.
     fn note_asked(&mut self, vip: IpAddr, by: MacAddress) {
         let is_first_request = self.schedule.note_asked(vip);
         if is_first_request && self.is_announced(vip) {
@@ -152,8 +154,9 @@ impl Responder {
 
     /// Handles another host's use of an address. Returns `None` if there is nothing to report.
     fn detect_conflict(&mut self, claim: ForeignClaim) -> Option<Handled> {
-        // A VIP is watched after this node has left it to a competing owner. This packet shows that the competitor
-        // is still there, so reset the count of unanswered probes.
+        // If two nodes own a VIP and cannot gossip, one stops answering and *watches* the VIP: it keeps probing, and
+        // resumes if several probes go unanswered. This packet shows that the other node is still there, so reset
+        // that count.
         if let Some(unanswered) = self.watched.get_mut(&claim.vip) {
             *unanswered = 0;
         }
@@ -166,7 +169,8 @@ impl Responder {
             // The probe asked whether a peer answers for its VIP, and this is a unicast reply.
             ProbePurpose::Check if claim.is_answer => {
                 self.probes.note_answered(claim.vip);
-                // All other hosts received the probe too, so it need not be repeated.
+                // Every host on the link received this probe, so any other user of the address has had its chance to
+                // reply. Cancel the repeats.
                 self.schedule.stop(claim.vip);
                 Some(Handled::Answered(claim))
             }

@@ -1,10 +1,11 @@
 //! The details that a proxy publishes in its Lease, for the controller and the other proxies.
 //!
-//! They have their own annotation beside the [`Report`](super::Report), because older controllers cannot parse a
-//! report with new reasons.
+//! Each proxy's Lease has two JSON annotations. The first is the [`Report`](super::Report), which has a closed list
+//! of reasons for a fallback: an older controller rejects the whole annotation if it meets an unknown one. Newer
+//! information therefore goes into the second annotation, the details.
 //!
-//! An *obstacle* is something on a pod's node, such as a firewall or a route, that blocks a client on the direct
-//! path. The traffic then uses a lower [`Step`]: masquerading or kube-proxy.
+//! A [`Step`] is a way to serve traffic. From highest to lowest, the steps are the direct path, masquerading and
+//! kube-proxy. An *obstacle* is a firewall or route on a pod's node that blocks a client, and so forces a lower step.
 //!
 //! For example, a VPN route on n2 diverts the replies to one client. The proxy on n2 lists that client in
 //! [`FamilyDetails::clients`] with the step masquerade, and the other proxies read the entry from n2's Lease.
@@ -24,8 +25,8 @@ use super::{Cause, Step, StepDown};
 
 const ANNOTATION: &str = "ferrolb.io/datapath-details";
 
-/// The most bytes of JSON for each family's `services` and `obstacles`. These four maps must fit into the space that
-/// the report leaves.
+/// The most bytes of JSON in `services`, and in `obstacles`. With two families that makes four maps, which must fit
+/// into the Lease beside the `Report` annotation.
 const MAX_BYTES_PER_MAP: usize = 11_000;
 
 /// The most bytes of JSON for each family's `clients`. They get less if the other annotations leave less room.
@@ -40,8 +41,10 @@ const MAX_GATEWAYS: usize = 4;
 /// The most entries in [`FamilyDetails::retained`]. A longer list is omitted entirely.
 const MAX_RETAINED: usize = 64;
 
-/// What a proxy publishes beside its [`Report`](super::Report). A proxy that publishes no details is too old to
-/// answer the probes with which proxies test the path between their nodes.
+/// What a proxy publishes beside its [`Report`](super::Report).
+///
+/// Their presence also shows the proxy's age. Proxies test the path between their nodes with probes, and a proxy
+/// without details is too old to answer those.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -67,10 +70,11 @@ pub struct FamilyDetails {
     /// interface that has the node's address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub has_default_route: Option<bool>,
-    /// A lower step for the whole node. It applies to every Service that no annotation pins to a step.
+    /// Set if the whole node has fallen back from the direct path. It does not apply to a *pinned* Service, whose
+    /// step the user has fixed with an annotation.
     pub all: Option<StepDown>,
-    /// The steps of individual Services, by `namespace/name`, which override `all`. If `all` is set, this includes
-    /// Services that are pinned to the direct path.
+    /// The exceptions to `all`, by the Service's `namespace/name`. While `all` is set, even a Service that is pinned
+    /// to the direct path needs an entry.
     pub services: BTreeMap<String, StepDown>,
     /// The obstacles that block all clients from this node's pods, by the Service's `namespace/name`. The other
     /// proxies lower the Service's step accordingly.
@@ -86,9 +90,12 @@ pub struct FamilyDetails {
     /// proxies.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub skips_checks: bool,
-    /// The VIPs and ports for which this node still tracks flows, although it has no endpoint for them. The flag is
-    /// true for UDP. `None` means that the node may have flows for any port: the list was too long, or the proxy is
-    /// too old to report it.
+    /// The VIPs and ports that have flows on this node but no endpoint, as after a pod turned unready. A peer passes
+    /// a packet of an unknown flow along the nodes that have endpoints, until one recognizes it. This list makes the
+    /// peer try this node too.
+    ///
+    /// The flag is true for UDP. `None` means that any port may have such flows: the list was too long, or the proxy
+    /// is too old to publish it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retained: Option<BTreeSet<(SocketAddr, bool)>>,
     /// Up to 32 endpoints on this node whose pods have exited. The other proxies avoid them.

@@ -131,8 +131,9 @@ fn on_unreachable_nodes(
     ))
 }
 
-/// Whether the slice has an IP endpoint on a node, or a ready one outside the cluster. A slice of host names has no
-/// family.
+/// Whether the slice has an endpoint that can get traffic. An endpoint on a node must be an IP address; `family` is
+/// `None` for a slice of host names. An endpoint outside the cluster has no node, and must have the condition
+/// `ready`.
 fn has_endpoint(slice: &Slice) -> bool {
     slice.endpoints.iter().any(|endpoint| match endpoint.node {
         Some(_) => slice.family.is_some(),

@@ -1,7 +1,8 @@
 //! Keeps the installed rules in force: checks whether another program has changed them, and renews their permits.
 //!
-//! A *permit* is an expiring set element without which the rules do not steer. There is one for new flows, and a
-//! longer one for established connections.
+//! The rules stay in the kernel when the proxy exits. They should keep working through a restart, but not after an
+//! uninstall. They therefore steer only while they have a *permit*, an expiring set element that the proxy renews.
+//! There is one permit for new flows, and a longer one for established connections.
 
 use std::time::Duration;
 

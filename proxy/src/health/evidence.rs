@@ -33,7 +33,8 @@ pub(crate) enum Scope {
     Client,
     /// All clients of a Service fall back. This needs a verdict about one of them first.
     Service,
-    /// The Services that need a peer return to kube-proxy.
+    /// The network between this node and a peer drops steered packets. The Services that depend on that path fall
+    /// back to kube-proxy.
     Path,
 }
 
@@ -75,7 +76,8 @@ impl Scope {
         }
     }
 
-    /// How many experiments must pass to end a verdict. One is too few for a firewall, which is open while it reloads.
+    /// How many experiments must pass to end a verdict. A firewall lets everything through while it reloads, so one
+    /// pass does not show that a client or a path is unblocked.
     const fn recoveries(self) -> u32 {
         match self {
             Self::Node | Self::Pod | Self::Service => 1,

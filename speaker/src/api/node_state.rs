@@ -63,7 +63,8 @@ pub(super) struct Publisher {
     node: String,
     /// The namespace of the proxy's Lease; `None` without the datapath.
     proxy_namespace: Option<String>,
-    /// Whether the NodeState keeps the time of this node's last pause, such as a frozen VM, across restarts.
+    /// Whether to store when this node last paused, as a frozen VM does. A restarted speaker reads that time back
+    /// from the NodeState.
     stores_pauses: bool,
     /// Whether the address check is on, in which speakers test each other's VIPs.
     checks_addresses: bool,
@@ -114,7 +115,8 @@ impl Publisher {
     /// Spawns the tasks on the current runtime.
     pub(super) fn start(&self, client: &Client, metrics: &WatchMetrics, ports: &SourcePorts) {
         let mut writer = Writer::new(Api::all(client.clone()), self.node.clone());
-        // `ports` are the channels to the speaker's other threads.
+        // `ports` are the channels to the speaker's other threads. The route metric is the MED of this node's BGP
+        // routes, which the NodeState keeps across restarts.
         writer.store_route_metric(ports.route_metric.clone());
         if self.stores_pauses {
             writer.store_pauses(ports.last_pause.clone());

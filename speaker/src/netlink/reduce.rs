@@ -1,7 +1,9 @@
 //! Decides which links are usable, and reduces them to what the rest of the speaker needs.
 //!
-//! A link is *away* if it leads to a LAN, but is down or has no carrier. A link's *controller* is the bridge, bond
-//! or VRF that it is a port of.
+//! A link is *away* if it leads to a LAN, but is down or has no carrier. Its subnets are kept, so that by default
+//! their VIPs are not announced on another link.
+//!
+//! A link's *controller* is netlink's term for the bridge, bond or VRF that it is a port of.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

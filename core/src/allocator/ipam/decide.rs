@@ -9,9 +9,13 @@
 //! 7. Addresses from restricted pools (those for certain Services only) that admit it, by priority, then name.
 //! 8. Addresses from open pools (those for every Service), by priority, then name.
 //!
-//! Within a pool, it gets its own quarantined address; else the first compatible address with its sharing
-//! key; else the first free address, in listed order, that no pending Service requests. A control plane VIP
-//! goes to no Service that does not have it already.
+//! Within a pool, the order is:
+//!
+//! 1. An address that the Service itself released, and that is still in *quarantine* (withheld from other Services).
+//! 2. The first address that it can share with Services that have its sharing key.
+//! 3. The first free address in listed order, skipping those that a pending Service requests.
+//!
+//! A control plane VIP is never newly allocated, but a Service that already has it keeps it.
 //!
 //! If a request cannot be granted, the Service gets a refusal and keeps its addresses, except in a [`Swap`]. A
 //! decision depends only on the current state and does not change it, so it is idempotent.
@@ -67,7 +71,8 @@ pub(crate) struct Inputs<'a> {
     pub(crate) neighbors: Neighbors<'a>,
     /// The addresses that hosts outside the cluster use.
     pub(crate) conflicted: &'a ConflictedAddresses,
-    /// An address whose restored claim waits for the Service.
+    /// The address of a claim that was restored from a backup and lists this Service. The objects of a backup arrive
+    /// in any order, so such a claim keeps the address until its Service exists.
     pub(crate) restored_claim_address: Option<IpAddr>,
     /// The Service's sharing terms from before an edit, for the addresses where the new terms do not fit yet.
     pub(crate) previous_terms: &'a PreviousTerms,
@@ -97,10 +102,10 @@ struct Decider<'a> {
     now: Timestamp,
     /// The minimum number of addresses that satisfies the Service.
     min_addresses: u32,
-    /// Set if the Service is refused because it waits for a pool to be restored.
+    /// Set if the Service was restored from a backup before its pool. It waits for the pool until this time.
     awaits_pool_until: Option<Timestamp>,
-    /// What a refused Service must wait for to get its recorded addresses. Their pool may be one that the Service
-    /// does not search otherwise.
+    /// The needs for the addresses in `address_record`, which are added to a refusal. The pool search may not produce
+    /// them, because it may never visit the pool of those addresses.
     record_needs: Vec<Need>,
 }
 
@@ -307,8 +312,9 @@ impl<'a> Decider<'a> {
             let granted = self.grant_exactly(requested, requirements)?;
             return Ok(self.add_missing_family(granted, requirements));
         };
-        // `held` may also have an unrequested address of the other family. If both are in the status, both stay, even
-        // if they are now in different pools. Otherwise the other family is allocated afresh.
+        // The Service has all that it requests. It may also hold an unrequested address of the other family, such as
+        // an IPv6 address beside a requested IPv4 one. If the status already shows both, keep both, even from
+        // different pools. Otherwise choose the unrequested one again.
         let ingress = &self.service.status.ingress;
         let is_in_status = |address: &IpAddr| ingress.iter().any(|entry| entry.address == Some(*address));
         let kept = if held.keys().all(is_in_status) {
@@ -326,8 +332,9 @@ impl<'a> Decider<'a> {
         let mut needs: Vec<Need> = order.first.iter().map(of_pool).collect();
         if order.then_open {
             needs.push(Need::Open(requirements.need));
-            // `Need::Open` waits for a free address in any open pool. A pool gets a need of its own if it has a
-            // quota, an entitlement of the Service, or an address with its sharing key.
+            // `Need::Open` wakes the Service only for a free address in an open pool without a quota. So also wait by
+            // name for the pools with a quota, and for those that could serve it with an address that is not free:
+            // one of its entitlements, or one with its sharing key.
             let related = self.related_open_pools(order).into_iter().map(|rank| &rank.pool);
             needs.extend(related.chain(self.pools.open_with_quota()).map(of_pool));
         }
@@ -464,7 +471,8 @@ impl<'a> Decider<'a> {
         if pools.len() > 1 {
             return Err(messages::in_two_pools(&granted).into());
         }
-        // A refused Service waits for every requested address, because the refusal names the first unavailable one.
+        // The refusal names the first unavailable address, so a change to any of them can alter it. Wait for them
+        // all.
         let address_needs = || -> Vec<Need> { granted.keys().copied().map(Need::Address).collect() };
         for (address, pool) in &granted {
             if let Err(refusal) = self.check_available(*address, pool) {
@@ -552,7 +560,9 @@ impl<'a> Decider<'a> {
             let usage = messages::usage(state, objection.as_ref(), pool, self.pools);
             return Err(usage.of_requested(address));
         }
-        // The claim still lists a former holder, and may be unable to list this Service until that one has left.
+        // The claim still lists a former holder, which leaves only once it has its new address. If that entry keeps
+        // this Service out of the claim, refuse for now. Two Services that move to each other's address could
+        // otherwise wait forever.
         if state.is_blocked_by_release(&self.service.key, &self.terms) {
             return Err(messages::unavailable().of_requested(address));
         }

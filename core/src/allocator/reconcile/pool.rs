@@ -41,8 +41,8 @@ struct PoolProgress {
     /// The earliest time for the next write.
     next_write: Option<Time>,
     backoff: Backoff,
-    /// The status from before the pending write, which Events have already reported. The outer `None` means that no
-    /// write is pending, and the inner one that the pool had no status.
+    /// The status from before the pending write. Once the write succeeds, each condition that differs from this
+    /// status may get an Event. `None` means that no write is pending, and `Some(None)` that the pool had no status.
     reported: Option<Option<PoolStatus>>,
 }
 

@@ -1,17 +1,21 @@
 //! Resolves a split brain: two owners that see each other's ARP or NDP packets but receive no gossip.
 //!
-//! They cannot run the election, so the node with the lower hash of VIP and node name keeps answering. The other
-//! *yields* that link: it is silent there until the winner stops answering. It still gossips that it is the owner, so
-//! that its own peers do not take over. A node that announces a VIP but ignores probes is never yielded to: it cannot
-//! hear clients either, as on a unidirectional fiber.
+//! For example, a firewall drops all gossip, and both n1 and n2 take a VIP:
 //!
-//! A *digest* is a gossip message that speakers send periodically and on request. Here it only proves that gossip
-//! works.
+//! 1. Each sees the other's gratuitous ARP. It *probes* the VIP with an ARP request, and gets the other's reply.
+//! 2. They cannot run the election, but both can compute a hash of the VIP and each node's name. n1's is lower, and
+//!    wins.
+//! 3. n2 *yields* the link: it is silent there until n1 stops answering or gossip returns. n2 still tells its own
+//!    peers that it is the owner, so that they do not take over.
 //!
-//! A Node without a speaker that announces the VIP looks like such an owner, and may be yielded to.
+//! If gossip works, the election settles the conflict instead. So if n2 has heard from n1 recently, it first requests
+//! a *digest*, a gossip message that speakers send periodically and on request. It yields only if none arrives in
+//! time.
 //!
-//! For example, a firewall drops all gossip, and both n1 and n2 take a VIP. Each sees the other's gratuitous ARP, probes
-//! the VIP, and gets a reply. n2 has the higher hash of VIP and node name, so it stops answering on that link.
+//! A node must reply to probes in order to win. One that only announces cannot hear clients either, as on a
+//! unidirectional fiber.
+//!
+//! The winner need not run a speaker. A Node on which another program answers for the VIP looks the same on the wire.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -25,7 +29,8 @@ use crate::placement::rank;
 use crate::reason::MoveReason;
 use crate::time::Time;
 
-/// How long packets from a peer that left can be in flight. Later ones come from its next instance.
+/// How long to ignore a peer's ARP and NDP packets after its speaker has exited, because they may still be in flight.
+/// Later packets come from its next speaker.
 const LEAVE_GRACE: Duration = Duration::from_secs(1);
 
 /// The split brain state of one owned VIP.
@@ -99,8 +104,8 @@ impl SplitBrain {
             let reaction = match peers.get(&node) {
                 // The packet was one of the last from a speaker that has since exited.
                 Some(peer) if peer.left_at().is_some_and(|at| at >= since) => None,
-                // Gossip works, so the speakers have agreed on one owner. Any reply came from the peer's kernel or from
-                // another program.
+                // Gossip works, so the speakers have agreed on one owner. If the peer's node replied anyway, that was
+                // its kernel or another program. Defend the VIP with one gratuitous ARP or unsolicited NA.
                 Some(peer) if peer.sent_digest_after(since) => answers.then_some(Reaction::Defend),
                 _ => self.resolve(vip, Competitor { link, node, answers }, peers.local()),
             };
@@ -110,7 +115,7 @@ impl SplitBrain {
         // made this node yield, and would undo that decision at once.
         let has_gossip = |node: &NodeName| peers.get(node).is_some_and(|peer| peer.is_current(now, timeout));
         let healed: Vec<_> = self.yielded.extract_if(.., |_, node| has_gossip(node)).collect();
-        // One reaction announces on all links.
+        // `ResumeFrom` announces the VIP on all links, so one is enough even if several links have healed.
         if let Some((_, node)) = healed.into_iter().next() {
             reactions.push(Reaction::ResumeFrom(node, MoveReason::Healed));
         }

@@ -5,9 +5,10 @@
 //! out. For example, the preferred n1 fails and returns a minute later. The failover was one move, so the owner offers
 //! the VIP back after 20 s.
 //!
-//! A user's request takes effect at once, but if the requested node fails and returns, it waits like a preferred one. A
-//! move to a new pod's node can skip the hold-down too. That move happens only if it breaks no connection: the VIP has
-//! none, or the datapath steers it.
+//! Two kinds of move can skip the hold-down:
+//!
+//! - A move that the user has just requested. If the requested node later fails and returns, the hold-down applies.
+//! - A move to a new pod's node. It happens only if the VIP has no connections, or the datapath keeps them open.
 
 use std::net::IpAddr;
 

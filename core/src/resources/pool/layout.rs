@@ -107,7 +107,7 @@ impl Layout {
         self.pool_addresses(pool)
     }
 
-    /// Implements [`Self::share`], whose released name cannot change.
+    /// The same as [`Self::share`], under a clearer name. That method remains because it is part of the released API.
     pub(crate) fn pool_addresses(&self, pool: &PoolName) -> Option<&PoolAddresses> {
         self.by_pool.get(pool)
     }
@@ -194,7 +194,8 @@ impl PoolAddresses {
         self.belongs.contains(address) && !self.avoids(address)
     }
 
-    /// Whether an invalid entry may have been intended to cover an address.
+    /// Whether an invalid entry may have been intended to cover an address. Such an address stays with its pool, so
+    /// that a typo does not take it from its Service.
     pub fn may_have_meant(&self, address: IpAddr) -> bool {
         !self.invalid.is_empty() && !self.excluded.contains(address) && !self.avoids(address)
     }

@@ -1,5 +1,9 @@
 //! Probes the hosts on one second network (a network that has VIPs but carries no gossip) by ARP or NDP.
 //!
+//! A link can have a carrier and still not reach its network, as when its switch port lacks the VLAN. Gossip does not
+//! notice, because it uses the node's *main link*. Unanswered probes alone prove nothing either, because the probed
+//! host may be down. So the node compares its results with those of its peers.
+//!
 //! Probes go out in *rounds* of 400 ms. A router is a *better* host than a client, and a client better than a peer,
 //! because its reply shows more about whether clients can reach this node.
 //!
@@ -7,9 +11,15 @@
 //! has reported is the *control*: it is known to be up, so it should answer this node too. Each round probes the
 //! reference host, a better control, and any other known host that would be better.
 //!
-//! Three detectors use the replies, and each can declare the link cut off: [`Verdict`] if the control does not answer,
-//! [`Misplacement`] if the link is on the main LAN, and [`Split`] if it is on another VLAN. `Misplacement` sends an *echo*,
-//! a frame from this link to the node's main link (which carries gossip). It arrives only if both are on one LAN.
+//! Three detectors use the replies, and each can declare the link *cut off*:
+//!
+//! - [`Verdict`]: the control answers a peer, but not this node.
+//! - [`Misplacement`]: the link is on the main link's LAN by mistake. To find out, it sends a frame (the *echo*) to
+//!   the main link, which arrives only if both are on one LAN.
+//! - [`Split`]: the link is on another VLAN than the peers' links.
+//!
+//! The last two are needed because a Linux router answers ARP for all its addresses on every VLAN. It therefore
+//! answers a miswired link too.
 //!
 //! For example, only a peer answers this node, while another peer reports the router. The router becomes the control. If it
 //! ignores this node's probes in five rounds, the link is cut off, and its VIPs move to other nodes.
@@ -190,8 +200,9 @@ impl Link {
         }
         let heard = self.reference_kind();
 
-        // `Split` probes the next peer. If that peer stops answering, `Split` sends an IP query to the router to
-        // learn which of the two nodes is on the wrong VLAN. So give it a peer only while that query is possible.
+        // `Split` probes the next peer. If that peer does not answer, one of the two nodes may be on the wrong VLAN.
+        // An IP query of the router shows which, because the router sends IP replies only to the right VLAN. So give
+        // `Split` a peer only while that query is possible.
         let can_query_router = heard == Some(HostKind::Router) && self.router_query().is_some();
         self.split
             .end_round(if can_query_router { next_peer } else { None });
@@ -283,7 +294,8 @@ impl Link {
     /// to work.
     fn misplacement_probes(&self) -> Vec<Frame> {
         let mut frames = Vec::new();
-        // The echo asks for an address that is probed anyway, so that it passes the socket's filter.
+        // The echo is an ordinary ARP or NDP request, sent to the main link's MAC address. The socket's filter admits
+        // frames by IP address, so ask for an address that is probed anyway.
         let probed_address = self.reference_address().or(self.network.routers.first().copied());
         if self.misplacement.is_echo_due()
             && let Some(main) = self.network.main

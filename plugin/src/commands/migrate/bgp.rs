@@ -119,8 +119,8 @@ impl Bgp {
     }
 }
 
-/// Reports that the migration continues with layer 2 alone. Turns all errors into warnings, so call it only if they
-/// all concern BGP.
+/// Adds the finding that BGP is left out, so that the migration continues with layer 2 alone. This turns every error
+/// into a warning. Call it only if all errors concern BGP.
 pub(super) fn leave_out(findings: &mut Vec<Finding>) {
     errors_to_warnings(findings);
     findings.retain(|finding| !finding.is(Reason::SessionsRestart) && !finding.is(Reason::RoutesDiffer));

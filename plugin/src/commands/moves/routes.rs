@@ -1,4 +1,7 @@
-//! The BGP part of `drain`: waits until the node has withdrawn its routes.
+//! The BGP part of `kubectl ferrolb drain`: waits until the node has withdrawn its routes.
+//!
+//! The command only annotates the Node. The speaker then withdraws its routes, and publishes each session's number of
+//! routes in its NodeState. The plugin waits for those numbers to reach zero.
 
 use std::net::IpAddr;
 
@@ -14,7 +17,9 @@ use crate::finding::{Finding, Reason};
 use crate::routing::Routing;
 use crate::snapshot::Snapshot;
 
-/// The addresses that a drained node still advertises.
+/// The addresses that the node will keep advertising, because no other node can serve them. If there are any, its
+/// number of routes never reaches zero, so the command must not wait. `snapshot` must already show the node as
+/// drained.
 pub(super) fn last_resort(snapshot: &Snapshot, node: &str) -> Vec<IpAddr> {
     let routing = Routing::of(snapshot);
     let addresses = snapshot.claims.keys().copied();
@@ -23,7 +28,8 @@ pub(super) fn last_resort(snapshot: &Snapshot, node: &str) -> Vec<IpAddr> {
         .collect()
 }
 
-/// Whether a speaker that can still report has routes.
+/// Whether there is a withdrawal to wait for: the node's NodeState lists routes. False for an unreachable node, whose
+/// speaker may be unable to update that object.
 pub(super) fn has_any(snapshot: &Snapshot, node: &str) -> bool {
     let report = snapshot.node_states.current.get(node);
     snapshot.is_reachable(node) && report.is_some_and(|report| report.bgp.iter().any(has_routes))

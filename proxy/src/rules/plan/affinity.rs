@@ -1,20 +1,31 @@
 //! The chains of a port with ClientIP session affinity.
 //!
-//! A client must reach the same pod whichever node its packets enter on. Two nftables sets achieve that:
+//! A client must reach the same pod whichever node its packets enter on. So the nodes must agree on the client's
+//! node, and that node must remember the pod. Two nftables sets hold this state (the statements that use them are in
+//! parentheses):
 //!
 //! - On the pod's node, a *binding* ties the client to its pod (`Bind`, `Bound`, `Unbind`).
 //! - On the other nodes, a *record* names that node (`RefreshClient`, `SelectClient`, `RemoveClient`).
 //!
 //! For example, a new client enters on n1, which selects n3 by a hash and records that ([`Affinity::find_node`]). n3
 //! binds the client to a pod, and sends its peers a copy of the packet as a *notice* ([`Affinity::pick_pod`]). n2 then
-//! records n3 too ([`Affinity::learn`]). If n3 goes silent, it is *awaited* for the grace period. The others then serve
-//! the client without binding it, so that it returns to its pod after a pause.
+//! records n3 too ([`Affinity::learn`]).
 //!
-//! Each rule runs from left to right until a statement does not match or finds a set full. `IS_LIVE`, `In(Awaited)` and
-//! `In(Bindable)` test the node that was last selected. A node is *bindable* while it has a usable pod of the port.
+//! If n3 goes silent, it may only be paused, so it is *awaited* for a grace period. Meanwhile n1 and n2 serve the
+//! client from another pod, but keep their record of n3. The client therefore returns to its pod if n3 resumes.
 //!
-//! `phase` matches the reason why a peer sent the packet, and `Select(Senders)` selects that peer. A *search* passes
-//! the packet from node to node until one knows the client. `NoteFull` reports a full set to the proxy.
+//! A node that has just started or was cut off may have missed notices, so a client without a record need not be new.
+//! That node starts a *search*: the packet passes from node to node until one knows the client.
+//!
+//! # Reading the rules
+//!
+//! - A rule runs from left to right. It stops at a statement that does not match, or that cannot add to a full set.
+//! - Each packet has one variable, the *selected node*. `SelectClient` sets it from the client's record,
+//!   `Select(Senders)` to the peer that sent the packet, and `SelectNode` to a given node. `Deselect` clears it.
+//! - `IS_LIVE`, `In(Awaited)` and `In(Bindable)` test the selected node. A node is *bindable* while it has a usable
+//!   pod of the port. `RefreshClient` creates or renews the client's record of the selected node.
+//! - `phase` matches the TTL, in which a peer says why it sent the packet, such as for a notice or a search.
+//! - `NoteFull` tells the proxy that a set is full.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -31,7 +42,8 @@ use crate::rules::{Chain, FlowHash, Rule, Statement};
 use crate::steering::ids::{pod_id, service_id};
 use crate::steering::{BINDING_PORT, Protocol, ServicePort, Steering};
 
-/// The hash that picks a client's pod. Its seed differs from those of the hashes that have selected the node.
+/// The hash that picks a client's pod on this node. It has a seed of its own, so that the choice of pod is
+/// independent of the choice of node.
 const POD_HASH: FlowHash = FlowHash {
     includes_port: false,
     seed: 2,
@@ -45,17 +57,19 @@ pub(super) struct Affinity<'a> {
 }
 
 impl Affinity<'_> {
-    /// Records a notice, or selects the node of a new flow's client. `group` is the chain that selects a node by hash.
+    /// The rules that select the node for a new flow. They try the client's record, then a local binding, and then
+    /// `group`, the chain that selects a node by hash. A notice only updates the sets.
     ///
-    /// The caller forwards the packet. Forwarding from here would put the verdict map of all nodes behind every port's
-    /// chain, which is slow to load, because many kernels validate every path through the chains.
+    /// The calling chain forwards the packet, by a verdict map with an entry per node. Many kernels validate every
+    /// path through the chains, so using that map in each port's chain would make the rules slow to load.
     pub(super) fn find_node(&self, steering: Steering<'_>, group: Chain) -> Vec<Rule> {
         let service = service_id(self.port);
         let record = || RefreshClient(service, self.timeout);
         let mut rules = self.learn(service);
         rules.extend([
             self.keep_valid_record(service),
-            // Any other record is outdated, unless its node may only be paused.
+            // If there is a record, its node is silent or has no usable pod. Remove the record unless that node is
+            // awaited.
             vec![SelectClient(service), NotIn(Awaited), RemoveClient(service)],
             vec![Deselect],
         ]);
@@ -96,8 +110,8 @@ impl Affinity<'_> {
         for (index, pod) in pods() {
             rules.push(vec![In(Awaited), hash_selects(index), Deselect, dnat(pod)]);
         }
-        // Otherwise the client belongs to this node, so remove its record and notify the peers. To send at most one
-        // notice per interval, the rule stores a short-lived binding with the Service's ID in place of a pod's.
+        // Otherwise the client belongs to this node, so remove its record and notify the peers. The set of bindings
+        // doubles as a rate limiter: a dummy binding to the Service's ID suppresses further notices until it expires.
         rules.push(vec![Deselect, RemoveClient(service)]);
         rules.push(vec![
             NotBound(service),
@@ -129,8 +143,9 @@ impl Affinity<'_> {
             RefreshClient(service, self.timeout),
             RETURN,
         ];
-        // A copied SYN always announces a binding. A datagram does only if the peer's proxy has sent it for that
-        // purpose.
+        // A TCP notice that gets here is a copied SYN, and means that the sender has bound the client. Most UDP
+        // notices only say where one flow is. To announce a UDP binding, the peer's proxy sends a notice from the
+        // reserved source port `BINDING_PORT`.
         let mut announces_binding = from_bindable_node.to_vec();
         if is_udp {
             announces_binding.insert(0, SourcePort(BINDING_PORT));
@@ -143,8 +158,8 @@ impl Affinity<'_> {
             rules.push([&announces_binding[..], &[Unbind(pod)]].concat());
         }
         rules.push([&announces_binding[..], record_sender].concat());
-        // Any other datagram may belong to a session that is older than the client's binding. It counts only if the
-        // client has neither a binding here nor a valid record.
+        // A notice about one UDP flow is weaker evidence: an old flow may remain on n2 after the client was bound to
+        // n3. Ignore it if the client has a binding here or a valid record.
         if is_udp {
             for pod in self.pod_ids() {
                 rules.push(vec![Bound(pod), RETURN]);

@@ -7,9 +7,18 @@
 //! 2. Each reply in that connection gets the packet mark `0x1005`.
 //! 3. A routing rule looks that mark up in table `0xfe05`, whose default route is the gateway.
 //!
-//! A request that arrives on the gateway's link gets the packet mark too, so that the reverse path check finds that
-//! link. The request itself must still go to its pod, so [`Entry::Skip`] bypasses the gateway's table for marked
-//! packets that arrive on that link. The reverse path check of a reply looks like such a packet, and bypasses it too.
+//! # The reverse path check
+//!
+//! With strict `rp_filter`, the kernel swaps a packet's addresses and looks up the route for that imaginary answer.
+//! It drops the packet unless the route leaves by the link on which the packet arrived. Suppose that the gateway is
+//! on eth1, and the node's default route is on eth0:
+//!
+//! - A request on eth1 would fail the check. It therefore gets the packet mark too, so that the check uses the
+//!   gateway's table.
+//! - That mark would also route the request itself back to the gateway. [`Entry::Skip`] prevents this: packets that
+//!   arrive on eth1 bypass the gateway's table.
+//! - For a pod's reply, the imaginary answer arrives on eth1. It bypasses the table too, and finds the route to the
+//!   pod.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -23,12 +32,14 @@ use crate::steering::gateways::{Exit, Exits};
 
 /// The packet mark of exit 0.
 const FIRST_PACKET_MARK: u32 = 0x1000;
-/// The connection mark of exit 0. It differs from the packet mark, because some VPNs copy it to all packets.
+/// The connection mark of exit 0. Some VPNs copy a connection's mark to all its packets. That must not select the
+/// gateway's table, so this mark differs from the packet mark.
 const FIRST_CONNECTION_MARK: u32 = 0x1300;
 /// The routing table of exit 0.
 const FIRST_TABLE: u32 = 0xfe00;
 
-/// Marks a reply that arrives on the gateway's own link, so that [`Entry::Skip`] does not take it for a request.
+/// An extra mark bit for a reply that both arrives and leaves on the gateway's link. With it, the reply does not
+/// match [`Entry::Skip`], which is meant for requests, but still matches the lookup in the gateway's table.
 const HAIRPIN_BIT: u32 = 0x100;
 /// The bits of the packet mark that select a routing table.
 const LOOKUP_MASK: u32 = MARK_MASK & !HAIRPIN_BIT;

@@ -1,19 +1,26 @@
 //! Decides from the checks of the local API server whether this node should own a VIP, and paces a planned move.
 //!
-//! A move resets the connections of the old owner. That node therefore first holds new connections back by dropping
-//! their SYNs, so that the requests in flight can finish. The clients retransmit after 1 s (RFC 6298 section 2.1),
-//! when the new owner answers.
+//! The control plane VIP should be on a node whose API server works. But all API servers depend on etcd, so they
+//! often fail together, and then a move gains nothing. A failing owner therefore gives up the VIP only after a peer
+//! has stayed healthy for a while.
+//!
+//! A move resets the connections of the old owner. That node therefore first *drains* them: it drops the SYNs of new
+//! connections, and lets the requests in flight finish. The clients retransmit their SYNs after 1 s (RFC 6298 section
+//! 2.1), and by then the new owner answers.
 //!
 //! ```text
 //!                       a healthy peer        owner
 //!  Healthy --> NoSuccessor <------> Overdue -------> Draining --> HandingOver --> Replaced
-//!                                      | standby                                     ^
+//!                                      | non-owner                                   ^
 //!                                      +-----------> Unhealthy <----> Lagging -------+
 //! ```
 //!
 //! A successful check leads from every state to `Healthy`. An owner whose API server has exited drains at once.
 //!
-//! A *standby* is a node that owns no VIP, and a *successor* is a healthy peer that could take over.
+//! A *successor* is a healthy peer that could take over.
+//!
+//! A non-owner can have connections too. If n1 pauses and n2 takes the VIP, n2 relays the segments of n1's
+//! connections to n1 (see `previous.rs`). The lower row of states decides when an unhealthy n1 resets them.
 //!
 //! For example, the owner's checks start to fail while a peer is healthy. The owner stays `Healthy` for 1 s after
 //! its last success, passes through `NoSuccessor`, and is `Overdue` for 1.25 s. It then drains for 300 ms, and
@@ -35,15 +42,17 @@ const HANDOVER: Duration = Duration::from_millis(300);
 /// How long an API server may fail its checks before its node is unhealthy.
 const TOLERANCE: Duration = Duration::from_secs(1);
 
-/// How long an unhealthy owner keeps its VIPs while a peer is healthy. The peer may be about to fail too, because an
-/// API server can report a result of its etcd check that is 1 s old.
+/// How long an unhealthy owner keeps its VIPs while a peer is healthy. An API server's etcd check can be 1 s out of
+/// date. If etcd has failed for all nodes, the peer may look healthy for that long, so this delay is longer.
 const MOVE_DELAY: Duration = Duration::from_millis(1_250);
 
-/// Replaces [`MOVE_DELAY`] after an outage of all API servers, which recover in any order.
+/// Replaces [`MOVE_DELAY`] after an outage of all API servers. They recover in any order, so the owner gets more time
+/// to follow the first one.
 const MOVE_DELAY_AFTER_OUTAGE: Duration = Duration::from_secs(3);
 
-/// How long this API server must have failed, when a peer becomes healthy, for that to count as an outage of all. A
-/// shorter failure may be the leader election by which etcd replaces the owner's own broken member.
+/// If the first healthy peer appears this long after the last successful local check, all API servers count as having
+/// had an outage. A shorter gap may be the owner's own fault: its etcd member broke, and the other members had to
+/// elect a leader.
 const MIN_OUTAGE: Duration = Duration::from_millis(2_500);
 
 /// The result of one check.
@@ -82,20 +91,21 @@ pub(super) struct Situation {
 enum State {
     /// A check has succeeded within the last [`TOLERANCE`].
     Healthy { until: Time },
-    /// The checks fail, and no peer could take over. A standby waits like an owner, because it may be a former owner
-    /// that is about to get its link and its VIPs back.
+    /// The checks fail, and no peer could take over. A non-owner enters this state too. It may have lost its VIPs
+    /// only because its link is down, and be about to get them back.
     NoSuccessor,
-    /// A peer could take over, but the API server may yet recover.
+    /// A peer could take over. The local API server has until the deadline to recover.
     Overdue { until: Time },
     /// The owner holds new connections back, and keeps its VIPs while the requests in flight finish.
     Draining { until: Time },
     /// The owner yields its VIPs, and still holds new connections back.
     HandingOver { until: Time },
-    /// Neither this node nor a peer is healthy, and this node has no reason to keep a VIP.
+    /// The initial state, and that of a failed non-owner while no peer is healthy. Unlike in `NoSuccessor`, the node
+    /// would give up a VIP without delay.
     #[default]
     Unhealthy,
-    /// A peer is healthy, but this standby is not. It keeps its connections for now, because the owner may still be
-    /// relaying their segments to it.
+    /// This non-owner is unhealthy, and a peer is healthy. The node may have connections from its time as the owner,
+    /// and keeps them until the deadline in case its API server recovers.
     Lagging { until: Time },
     /// This node's clients should use another API server.
     Replaced,
@@ -106,7 +116,8 @@ pub(super) struct Health {
     state: State,
     /// The last successful check. `None` once the API server has exited, which leaves no connection to keep.
     ready_at: Option<Time>,
-    /// The used part of [`MOVE_DELAY_AFTER_OUTAGE`]. Peers that keep failing and recovering must not restart that wait.
+    /// How much of [`MOVE_DELAY_AFTER_OUTAGE`] has passed. A flapping peer makes this node enter `Overdue`
+    /// repeatedly, and each entry must continue the wait instead of restarting it.
     waited: Duration,
     /// The time of the last update, if that ended in [`State::Overdue`].
     overdue_at: Option<Time>,
@@ -193,7 +204,7 @@ impl Health {
         } = situation;
         let is_due = self.poll_timeout().is_some_and(|at| at <= now);
         let has_exited = self.ready_at.is_none();
-        // A standby has nothing to drain or hand over.
+        // A non-owner has nothing to drain or hand over.
         let if_owner = |state| if is_owner { state } else { Unhealthy };
         Some(match self.state {
             // An API server that has exited will not recover soon, so skip the waits.
@@ -212,7 +223,7 @@ impl Health {
             Draining { .. } if is_due => if_owner(HandingOver {
                 until: now + HANDOVER,
             }),
-            // `RECOVERY` is how long an owner waits for its predecessor to become healthy again.
+            // The new owner gives this node `RECOVERY` to become healthy, so keep the connections equally long.
             Unhealthy if has_successor => Lagging {
                 until: now + RECOVERY,
             },

@@ -5,8 +5,19 @@
 //! For example, the user prefers n1, and n2 took the VIP a minute ago when n1 rebooted. Once n1 is a candidate again,
 //! n2 waits for the *hold-down* in case n1 is flapping: 10 s, doubled for the one recent move. Then it offers the VIP.
 //!
-//! Most rules return the latest of several times. One is `retry_at`: the end of the backoff after a target has declined
-//! an offer.
+//! A move breaks the VIP's connections unless the datapath steers them. The wait therefore depends on the motive:
+//!
+//! | Motive | Wait |
+//! |---|---|
+//! | The user has just requested the target | None |
+//! | The user prefers the target, or requested it before this node took the VIP | The hold-down |
+//! | The target has a better pod, but connections could break | Until none could |
+//! | The target has a better pod, and the pods have just changed | Usually none |
+//! | The target has a better pod, and the VIP has steered connections | The hold-down |
+//! | The target has a better pod, and the VIP has no connections | Only after four recent moves |
+//!
+//! Most moves also wait for two more times. `retry_at` ends the backoff after a declined offer, and
+//! `target_recovered_at` ends the target's recovery from an outage.
 
 use std::net::IpAddr;
 
@@ -38,7 +49,8 @@ pub(crate) struct OptionalMove<'a> {
     vip: IpAddr,
     target: &'a NodeName,
     motive: Motive,
-    /// When the target can reach its neighbors again: 1.2 s after its last outage ended.
+    /// 1.2 s after the target or one of its links last came back. Until then, its kernel may be waiting to repeat a
+    /// lost ARP or NDP request, and be unable to reply to clients.
     target_recovered_at: Time,
     /// Clients may have connections through this node.
     is_in_use: bool,
@@ -101,7 +113,7 @@ impl<'a> OptionalMove<'a> {
             Motive::Requested if hold_down.is_request_new() => self.on_new_request(hold_down),
             Motive::Requested | Motive::Preferred => self.after_hold_down(hold_down, moves, timing),
             Motive::BetterPod if self.follows_pod_change(moves, timing) => self.on_pod_change(),
-            // The VIP is steered, or it would have stayed for its connections.
+            // The datapath steers these connections. Unsteered ones have caused the early return above.
             Motive::BetterPod if self.is_in_use => self.after_hold_down(hold_down, moves, timing),
             Motive::BetterPod => self.while_unused(hold_down, moves, timing),
         };
@@ -112,12 +124,14 @@ impl<'a> OptionalMove<'a> {
         }
     }
 
-    /// A better pod is never worth breaking a connection. The user's choice of node is.
+    /// Whether the VIP stays here to protect open connections. Only the user's choice of a node justifies breaking
+    /// them; a better pod does not.
     fn stays_for_connections(&self) -> bool {
         if self.motive != Motive::BetterPod {
             return false;
         }
-        // Without a working watch, this node knows neither where the pods are nor which have served.
+        // `is_in_use` is inferred from the history of the EndpointSlices. While their watch fails, neither that nor
+        // the pods' locations can be trusted.
         if self.candidates.pods().is_outdated() {
             return true;
         }
@@ -152,8 +166,9 @@ impl<'a> OptionalMove<'a> {
         self.now < self.candidates.pod_view().change_is_new_until(self.vip)
     }
 
-    /// A VIP follows a pod change at once. Only a steered VIP can afford to wait for the target to recover: any other
-    /// may be in use by then, and would have to stay.
+    /// When to follow a pod that has just appeared. Without the datapath, the VIP must move now: clients will soon
+    /// connect to the new pod, and their connections would keep the VIP here. A steered VIP can move at any time, so
+    /// it waits for the target to recover.
     const fn on_pod_change(&self) -> Time {
         if self.is_steered {
             self.target_recovered_at

@@ -299,8 +299,8 @@ impl Failure<'_> {
                     // The source ranges exclude hosts of the LAN. Only this machine matters here, and `of_client`
                     // has checked it.
                     Some(Reason::SourceNotAdmitted) => false,
-                    // The owner sends "host unreachable" if it cannot reach the pod's node. The other problems
-                    // take effect only after ARP has succeeded.
+                    // "Host unreachable" usually means that ARP failed, which a problem with the pods cannot explain.
+                    // The exception is an unreachable pod node, for which the owner itself sends that ICMP error.
                     Some(Reason::EndpointsUnreachable) => true,
                     _ => outcome != Outcome::HostUnreachable,
                 }),

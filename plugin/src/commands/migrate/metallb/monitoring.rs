@@ -88,7 +88,8 @@ fn replacement(monitors: &[Monitor<'_>]) -> Option<Finding> {
     Some(Finding::new(Reason::NotCarriedOver, origin, message).with_fix(fix))
 }
 
-/// Whether a label ties an object to MetalLB or its installer. Prometheus may select by any other.
+/// Whether a label ties an object to MetalLB or its installer. All other labels are copied to FerroLB's monitors,
+/// because Prometheus may select its monitors by them.
 fn identifies_release(key: &str) -> bool {
     let domains = [
         "app.kubernetes.io/",
