@@ -24,7 +24,7 @@ pub struct Address {
     pub is_external: bool,
     /// A conflict probe found another host that uses the address.
     pub is_in_use: bool,
-    /// The reason in the claim's `Announced` condition.
+    /// Why the address is not announced, as the claim's `Announced` condition currently says.
     pub reported: Option<Unannounced>,
 }
 
@@ -40,7 +40,8 @@ pub struct Node {
     pub obstacle: Option<Reason>,
     /// Whether an established BGP session carries the pool and IP family; `None` if that is unknown.
     pub has_session: Option<bool>,
-    /// The BGP planner's result.
+    /// Whether the node should advertise the address. An observer learns that by running the speakers' BGP planner
+    /// itself.
     pub plan: Plan,
 }
 
@@ -116,8 +117,8 @@ impl Address {
     /// apart.
     pub fn verdict(&self, nodes: &[Node]) -> Verdict {
         let any_route = |route| nodes.iter().any(|node| self.node(node).route == route);
-        // Both the speakers and the controller write the claim's reason. A speaker knows more than an observer, so
-        // its reason is carried over. The controller's own reasons are derived anew.
+        // Both the speakers and the controller write the reason of the `Announced` condition. Keep a speaker's reason,
+        // because a speaker knows more than an observer. Discard the controller's, which is computed again below.
         let speakers_reason = self.reported.filter(|reason| reason.is_from_speaker());
         let served = |reason| Verdict {
             reason,
@@ -191,8 +192,11 @@ impl Address {
         }
     }
 
-    /// The claim's reason, if it implies that no node advertises the address by BGP. For an address that also uses
-    /// layer 2, [`crate::bgp::plan::Planner::combined_reason`] chooses the reason so that this can be inferred.
+    /// The claim's reason, if it implies that no node advertises the address by BGP.
+    ///
+    /// A claim has one reason, even if its address uses both layer 2 and BGP. By convention, `NoLocalEndpoint` and
+    /// `NoEligibleNode` then apply to both, and any other reason only to layer 2. The speakers follow that convention
+    /// in [`crate::bgp::plan::Planner::combined_reason`].
     fn reported_about_bgp(&self) -> Option<Unannounced> {
         let reason = self.reported?;
         let is_bgp_speaker_down = reason == Unannounced::SpeakerDown && !self.has_layer2;

@@ -1,8 +1,12 @@
 //! Keeps track of where flows are: which nodes may have them, what to tell those nodes, and which flows to forget.
 //!
-//! A flow's conntrack entry is on one node, but its packets may enter on any. The rules find that node by a *search*
-//! along the port's *tracking nodes*, or know it from a *notice*, a packet that the flow's node sends to its
-//! *audience*.
+//! Only the node with a flow's conntrack entry can translate the flow's packets, but after a failover they enter on
+//! another node. The nftables rules have two ways to find the right one:
+//!
+//! - In a *search*, the packet is passed from node to node until one has the entry. It visits the port's *tracking
+//!   nodes*: those that have a pod of the port, or still have flows of it.
+//! - The flow's node sends a *notice*, a copy of one of the flow's packets, and the receivers record the sender. These
+//!   receivers are the port's *audience*: the other tracking nodes and the VIP's owner.
 //!
 //! | Module | Decides |
 //! |---|---|
@@ -11,12 +15,12 @@
 //! | [`replication`] | When to repeat notices, and whether this node may have missed some |
 //! | [`cleanup`] | The conntrack entries to delete after the rules have changed |
 //!
-//! For example, n2's only pod of a Service turns unready while it has open connections. n2 lists the port as retained
-//! in its Lease, so its peers keep searching and probing it. When a scan of conntrack finds those connections closed,
-//! n2 removes the port from its Lease, and stops being a tracking node.
+//! For example, n2's only pod of a Service becomes unready while it has open connections. n2 lists the port as retained
+//! in its Lease, the object in which each proxy publishes its state. Its peers therefore keep including n2 in searches.
+//! When a scan of conntrack finds those connections closed, n2 removes the port from its Lease, and stops being a
+//! tracking node.
 //!
-//! A *frontend* is a VIP with a protocol and a port. A *replay* repeats the notices of idle flows. A UDP flow is
-//! *diverted* if kube-proxy took it for lack of a live pod, and is *reclaimed* by deleting its conntrack entry.
+//! A *frontend* is a VIP with a protocol and a port.
 
 mod cleanup;
 mod replication;
@@ -47,7 +51,7 @@ pub(crate) struct Flows {
     retained: Retained,
     replication: Replication,
     cleanup: Cleanup,
-    /// The peers to probe.
+    /// The peers that get liveness probes, which show whether a node still forwards packets.
     probed: BTreeSet<IpAddr>,
     /// Whether this node may ever have steered a flow to a peer, in this process or the previous one.
     has_steered: bool,
@@ -80,7 +84,8 @@ impl Flows {
         self.retained.frontends().map(Frontend::published).collect()
     }
 
-    /// Requests a scan of conntrack for the flows from before this process. Returns whether they are known yet.
+    /// Requests a scan of conntrack at startup. Conntrack entries outlive the proxy, so this node may already have
+    /// flows of ports without a local pod. Returns whether the scan's result is known yet.
     pub(crate) fn warm_up(&mut self, own: IpAddr, ports: &[ServicePort]) -> bool {
         // The first scan covers every port without a local endpoint, whatever the state of the peers and the rules.
         let rules_had_lapsed = false;
@@ -96,7 +101,10 @@ impl Flows {
 
     /// Does the work that has become due. Returns whether the rules or the Lease may have to change.
     pub(crate) fn tick(&mut self, now: Duration, backend: &mut impl Backend) -> bool {
-        // Delete the conntrack entries of the diverted flows that are due, and repeat the notices that are due.
+        // kube-proxy takes a new UDP flow while its port has no live pod. Such a *diverted* flow hides the client's
+        // address. Once a pod is back, deleting the conntrack entry *reclaims* the flow for the datapath.
+        //
+        // The rules send notices only while a client sends packets. A *replay* sends them for the idle flows.
         let stale = self.cleanup.reclaim(now, || backend.diverted());
         backend.forget(stale);
         backend.replay(self.replication.take_due(now));
@@ -118,8 +126,8 @@ impl Flows {
     ) {
         self.tracking_nodes
             .update(now, ports, environment, partition, watches_work);
-        // Without working rules for new flows, kube-proxy may have taken flows of any port. That includes a `Stale`
-        // node, whose watches have failed for so long that it has stopped steering new flows.
+        // While the rules do not steer new flows, kube-proxy takes them. This node can then have flows of any port,
+        // even without a pod. A `Stale` node is in that state on purpose, because its watches have failed for too long.
         let rules_had_lapsed = self.cleanup.rules_had_lapsed() || standing == Standing::Stale;
         self.retained.update(
             environment.host.address,
@@ -129,8 +137,10 @@ impl Flows {
         );
     }
 
-    /// Stops the searches that could only lose packets. `isolated` is set if a firewall between the nodes has made this
-    /// node leave its Services to kube-proxy. Otherwise this only notes whether flows can now be steered to a peer.
+    /// Stops the searches whose packets a firewall between the nodes would drop.
+    ///
+    /// A node behind such a firewall *isolates* itself: it leaves its Services to kube-proxy. `isolated` then has the
+    /// cause. Without isolation, this method only updates `has_steered`.
     pub(crate) fn stop_blocked_searches(
         &mut self,
         ports: &mut Vec<ServicePort>,
@@ -154,14 +164,16 @@ impl Flows {
         // Keep searching for TCP connections: they cannot move, and the firewall may still pass established ones.
         for port in ports {
             if port.step == Step::KubeProxy && port.frontend.protocol == Protocol::Udp {
-                // The port keeps its rules, which drop the notices that peers send until they learn of the isolation.
+                // Keep the port in the list. Peers send notices until they learn of the isolation, and the port's rules
+                // must drop those.
                 port.tracking_nodes.clear();
                 port.audience.clear();
             }
         }
     }
 
-    /// Whether a flow or client that this node does not know may be on a peer.
+    /// Whether this node may have missed notices, as after its start. An unknown UDP flow is normally taken as new.
+    /// While this is true, the flow may be on a peer, so the rules search for it first.
     pub(crate) fn lacks_notices(&mut self, now: Duration, members: &[Member<'_>], peers: &Peers) -> bool {
         self.replication.lacks_notices(now, members, peers)
     }

@@ -51,7 +51,7 @@ pub(crate) struct Sample {
     /// The address at which peers reach this speaker.
     pub(crate) advertised: SocketAddr,
     pub(crate) members: BTreeSet<NodeName>,
-    /// Members that are heard only in Ethernet frames.
+    /// Members whose UDP gossip does not arrive. They are heard only through the fallback, raw Ethernet frames.
     pub(crate) without_udp: BTreeSet<NodeName>,
     /// Members that lack a default route.
     pub(crate) unrouted: Vec<(NodeName, Family)>,
@@ -78,8 +78,10 @@ pub(crate) fn reported_checks(speaker: &Speaker) -> Vec<AddressCheck> {
         .collect()
 }
 
-/// The waits that this speaker reports, those with a deadline first. A speaker reports those of its own VIPs. Every
-/// peer waits for an absent owner, so one designated speaker, the reporter, lists the other waits too.
+/// The waits to list in this speaker's NodeState, those with a deadline first.
+///
+/// Each speaker lists the waits of the VIPs that it announces. A VIP without an owner waits on every speaker. To avoid
+/// duplicates, only one designated speaker, the *reporter*, lists those waits.
 pub(crate) fn reported_waits(ownership: &Ownership) -> Vec<(IpAddr, Wait)> {
     let is_reporter = ownership.is_reporter();
     let announced = &ownership.plan().announcements;

@@ -117,7 +117,7 @@ impl PodWriter {
         self.write_all(node, pods, Operation::Restore).await;
     }
 
-    /// Forgets the pods of all other nodes.
+    /// Forgets the withdrawn pods of every node that is not in `nodes`, without restoring them.
     pub(super) fn retain(&mut self, nodes: &BTreeSet<&str>) {
         self.withdrawn.retain(|node, _| nodes.contains(node.as_str()));
     }

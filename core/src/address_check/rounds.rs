@@ -1,8 +1,12 @@
 //! Decides which of this node's checks run in each round, and records their results.
 //!
-//! A *check* is one stage of one VIP: a peer (the *prober*) resolves it by ARP or NDP, or connects to it through this node.
-//! That probe is the *test*. A check that does not pass has a [`Case`], which is *under review* while it collects evidence
-//! for a verdict. A *comparison* supplies that evidence, mainly by sending the same probe through another node.
+//! A node can send heartbeats and still fail its clients, as when a filter drops its ARP replies. Each speaker
+//! therefore asks a peer, the *prober*, to try its VIPs. A VIP has two *checks*, one per stage: `Resolve` uses ARP or
+//! NDP, and `Connect` opens TCP connections through this node.
+//!
+//! The probe through this node is the *test*. Its failure does not show that this node is at fault, because the pod or
+//! the prober could be. Later rounds therefore add a *comparison*, mainly the same probe through another node. A
+//! [`Case`] collects the results of a failing check. The check is *under review* until they suffice for a verdict.
 //!
 //! Every 1.5 s, [`Rounds::finish`] judges the last round and [`Rounds::start`] starts the next. A round first repeats the
 //! checks under review, and then adds the VIPs that are due for their routine check.
@@ -40,7 +44,8 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    /// One finding per VIP. Of two, a conclusive one is preferred, and then the one of the `Resolve` stage.
+    /// One finding per VIP. If both of a VIP's checks have one, that of `Resolve` is used, unless only that of
+    /// `Connect` is conclusive.
     pub(super) fn findings(&self) -> BTreeMap<IpAddr, &Finding> {
         let mut findings = BTreeMap::new();
         // A VIP's `Resolve` check sorts before its `Connect` check.
@@ -90,8 +95,8 @@ impl Rounds {
         self.start_routine_checks(ownership);
         self.batch.start(self.running.values().flat_map(ProbeSet::tasks));
 
-        // A node that must answer ARP or NDP for a VIP that it does not own is a stand-in. The stand-ins are told first,
-        // so that they are ready when the probes arrive.
+        // Only a VIP's owner normally answers ARP or NDP for it. To probe the VIP through a non-owner, that node must
+        // be asked to answer, as a *stand-in*. These requests go first, so that they arrive before the probes.
         let mut requests = Vec::new();
         for probes in self.running.values_mut() {
             requests.append(&mut probes.stand_in_requests);
@@ -158,7 +163,7 @@ impl Rounds {
             first_owned.into_iter().chain(first_moved).min()
         };
         let claims = ownership.cluster_state().claims.len();
-        // The number of rounds in which every VIP gets one turn.
+        // The number of rounds that it takes to check every VIP once.
         let rounds = pacing::rounds_per_cycle(claims, ownership.conflict_lifetime());
         self.rotation
             .next_vips(owned.len() + moved.len(), rounds, first_from)
@@ -225,7 +230,8 @@ impl Rounds {
 
     /// Judges the current round. Returns the VIPs that did not resolve, or for which another host answered.
     pub(super) fn finish(&mut self, ownership: &Ownership) -> Vec<WrongReply> {
-        // On a network where one VIP is known not to resolve, one round confirms the same failure of another.
+        // A failure normally takes eight rounds to confirm. A network is *filtered* if one of its VIPs is already known
+        // not to resolve. There, one round suffices for each further VIP that does not resolve.
         let filtered = self.filtered_networks(ownership);
         let mut wrong_replies = Vec::new();
         for (check, probes) in std::mem::take(&mut self.running) {
@@ -274,7 +280,8 @@ impl Rounds {
         self.batch.outcome(&probes.test)?.other
     }
 
-    /// A failure matters for as long as its VIP exists. Any other case matters only while this node announces the VIP.
+    /// Closes the cases that no longer matter. A case that keeps its VIP away from this node stays while the VIP
+    /// exists, or the VIP could move back. Any other case ends when this node stops announcing the VIP.
     fn close_obsolete_cases(&mut self, ownership: &Ownership) {
         self.cases.retain(|check, case| {
             if case.disqualifies() {
@@ -299,7 +306,8 @@ fn network_of(check: Check, ownership: &Ownership) -> Option<Network> {
     RunnableCheck::new(check, ownership).map(RunnableCheck::network)
 }
 
-/// Only the control plane VIP has a *stance*: an instruction to the election to keep, yield or abstain from a VIP.
+/// Recognizes the API server's VIP by its *stance*, which no Service's VIP has. A stance is the control plane speaker's
+/// instruction to the election to keep the VIP, give it up, or not take it.
 fn is_control_plane_vip(vip: IpAddr, ownership: &Ownership) -> bool {
     ownership.has_stance(vip)
 }

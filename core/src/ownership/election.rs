@@ -1,6 +1,19 @@
-//! Decides when this node takes a VIP, at which epoch, and to which peer it hands one over.
+//! Decides which node owns each VIP: when this node takes one, and to which peer it hands one over.
 //!
-//! A VIP's *epoch* grows with every change of owner. Of two nodes that both act as the owner, the higher epoch wins.
+//! One node should answer ARP and NDP for a VIP, even while the API server or most other nodes are unreachable. The
+//! speakers therefore use no lock and no vote. Each ranks the candidates by the same rules, and decides for itself.
+//!
+//! An owner gossips a *record*, which says that it has the VIP. The record has an *epoch*, a number that grows with
+//! every change of owner. Speakers with different information can both take a VIP. When they receive each other's
+//! records, the one with the lower epoch stops answering. Equal epochs have a fixed tie-break.
+//!
+//! For example, n1 owns a VIP at epoch 4:
+//!
+//! 1. n1 loses power. n2 and n3 miss its heartbeats, and find no reason to wait for its return.
+//! 2. Both rank n2 first, so n2 takes the VIP at epoch 5. This is a *takeover*.
+//! 3. n3 would take the VIP 50 ms later, but receives n2's record first and does nothing.
+//! 4. Later the user drains n2, which offers the VIP to n3 at epoch 6. This is a *handover*.
+//! 5. n3 starts answering and gossips its record. Only then does n2 stop, so clients see no gap.
 //!
 //! | Module | Question |
 //! |---|---|

@@ -5,7 +5,15 @@
 //! send gratuitous ARP packets. When the VIP later moves to a peer, the plan lists it as *silenced*, with the reason.
 //!
 //! Bursts are rate limited, so the VIPs that are *in demand* go first: those that a client resolved in the last hour.
-//! Only the owner sees those requests, so owners report demand to their peers once a minute.
+//! Only the owner sees those requests, but the next owner needs to know of them. Owners therefore send their peers an
+//! `InDemand` list once a minute.
+//!
+//! This node can own a VIP and still not answer for it:
+//!
+//! - The VIP is new, and this node is probing whether another host uses the address.
+//! - This process has stalled, or this node was cut off. A peer may have taken the VIP meanwhile.
+//! - Gossip is blocked, and a second node has taken the VIP too (a *split brain*). The two see each other's ARP or NDP
+//!   packets on a link, and one *yields* that link by staying silent there.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -29,7 +37,7 @@ use crate::time::Time;
 /// How long a VIP stays in demand after a client resolved it. This is long because a client with ongoing traffic need
 /// not resolve the VIP again (RFC 4861 section 7.3.1).
 const DEMAND_LIFETIME: Duration = Duration::from_secs(3_600);
-/// The maximum number of `InDemand` messages per peer and round. Sending thousands at once would delay heartbeats.
+/// The most `InDemand` messages that a peer gets at one time. Sending thousands at once would delay heartbeats.
 const DEMAND_MESSAGES: usize = 4;
 
 /// The plan and its inputs.
@@ -42,7 +50,7 @@ pub(crate) struct Planner {
     /// The number of announcement bursts requested so far, which gives each a unique ID.
     bursts: u64,
     demand_seen_at: BTreeMap<IpAddr, Time>,
-    /// Where the last round of `InDemand` ended.
+    /// The last VIP that was sent in an `InDemand` message.
     demand_cursor: Option<IpAddr>,
 }
 
@@ -77,8 +85,8 @@ impl Planner {
     ) {
         let silenced = self.plan.silenced.get(&vip);
         let was_announced = silenced.is_some() || self.plan.announcements.contains_key(&vip);
-        // After this process stalls, its VIPs are silenced as `NotSynced` while it relearns the owners (`is_resuming`).
-        // A VIP that a peer has taken stays silenced after that, and needs a new reason.
+        // After a stall, this speaker silences its VIPs as `NotSynced` until it has learned which ones its peers took
+        // (`is_resuming`). Say that n2 took this one. It then stays silent, but its reason must become `OtherOwner`.
         let is_reason_stale = silenced == Some(&Withheld::NotSynced) && !candidates.is_resuming();
         // After this process has stalled or this node was cut off, a peer may be the real owner.
         let must_be_silent = candidates.is_resuming() || isolation.is_withheld(vip);
@@ -117,7 +125,7 @@ impl Planner {
                     None => Some(Withheld::Probing),
                 };
             }
-            // A second owner, which gossip does not reach, answers in this node's place.
+            // In a split brain, the other owner answers in this node's place.
             if owned.has_yielded_all_links() {
                 return Some(Withheld::OwnerUnheard);
             }
@@ -198,7 +206,7 @@ impl Planner {
             .retain(|vip, at| now < *at + DEMAND_LIFETIME && vips.contains(*vip));
         let in_demand = self.demand_seen_at.keys().copied();
         let mut owned: Vec<_> = in_demand.filter(|vip| vips.is_owned(*vip)).collect();
-        // Start after the VIP that was sent last, and wrap around, so that all get their turn.
+        // Start after the VIP that was sent last, and wrap around, so that every VIP is sent eventually.
         let first = owned.partition_point(|vip| Some(*vip) <= self.demand_cursor);
         owned.rotate_left(first);
         let mut remaining = owned.into_iter().peekable();

@@ -111,9 +111,9 @@ impl Cause {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct StepDown {
-    /// The step.
+    /// How new connections are served instead of by the direct path.
     pub step: Step,
-    /// The cause.
+    /// Why the direct path is not used.
     pub cause: Cause,
     /// The node that has the obstacle, or the far end of a blocked path. Empty if the Service itself is the cause.
     pub node: String,

@@ -102,7 +102,8 @@ impl Snapshot {
         }
     }
 
-    /// The owner's report, if it would list a failure of this address.
+    /// The owner's NodeState, if the address's absence from it means a pass. Otherwise, the reason why a failure would
+    /// not be listed there.
     fn covering_report(&self, address: IpAddr, owner: &str) -> Result<&NodeReport, Unchecked> {
         if self.nodes.len() == 1 {
             return Err(Unchecked::SingleNode);

@@ -1,12 +1,17 @@
 //! Selects the flows and clients for which the proxy process sends notices.
 //!
-//! A *notice* is a packet that tells a peer that a UDP flow is on this node, or that session affinity has *bound* a
-//! client to a pod here. The nftables rules send notices only while the client sends packets. For idle clients, the
-//! proxy *replays* them.
+//! A datagram does not show whether its flow is new. A node takes an unknown UDP flow as new, and may choose another
+//! pod for it. The flow's node therefore sends its peers a *notice*, a packet from which they record where the flow is.
+//! It does the same for a client that session affinity has *bound* to one of its pods.
 //!
-//! For example, a UDP Service gets a pod on n3. n3 knows nothing of an idle flow on n1, and would take its next
-//! datagram as a new flow. n1 therefore replays the notices of all the port's flows. Later it sends periodic
-//! *reminders* for the long-lived flows, because the server alone may keep those alive.
+//! The nftables rules send notices only while the client sends packets. For idle clients, the proxy process sends them,
+//! which is called a *replay*.
+//!
+//! For example, a UDP Service gets a pod on n3, which knows nothing of an idle flow on n1. n1 replays the notices of
+//! all the port's flows, so that n3 passes the flow's next datagram to n1.
+//!
+//! Peers forget a flow after 60 s without a notice, although packets from the server alone may keep it alive. n1
+//! therefore also sends *reminders*: periodic replays of only the long-lived flows.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -41,7 +46,7 @@ enum Flows {
 }
 
 impl Replay {
-    /// The reduced replay to repeat while the port's nodes stay the same. `None` if there are no flows to announce.
+    /// The periodic form of this replay, with only long-lived flows and no bindings. `None` if it has no flows.
     pub(crate) fn reminder(&self) -> Option<Self> {
         (self.flows == Flows::All).then(|| Self {
             flows: Flows::LongLived,
@@ -65,8 +70,8 @@ impl Replay {
                 .filter(|node| steering.is_live(*node)),
         );
         let has_bindings = |node| node == steering.host.address && port.affinity.is_some();
-        // A pod that has just become ready again is left out. Its clients may have moved to other pods, and the
-        // peers' notices must first remove their outdated bindings here.
+        // Leave out a pod that has just become ready again (`is_new`). While it was unready, its clients may have been
+        // bound to pods on other nodes. This node's bindings are then outdated, until those nodes' notices remove them.
         let local = steering
             .usable(port)
             .into_iter()
@@ -102,7 +107,8 @@ impl Replays {
         self.0.values().any(|replay| replay.flows != Flows::None)
     }
 
-    /// Whether these replays cover a flow. The caller must still skip flows that a peer has announced since.
+    /// Whether to send a notice for a conntrack entry. The caller must still skip a flow that has moved, which it knows
+    /// from a peer's notice.
     pub(crate) fn includes(&self, entry: &TrackedFlow) -> bool {
         let flows = self
             .0

@@ -1,9 +1,19 @@
-//! Finds out whether a filter that keeps a client from this node's pods is a firewall that only this node has.
+//! Detects a host firewall that makes this node, unlike its peers, drop the clients' packets.
 //!
-//! Such a firewall also defeats kube-proxy here, so the node should give up its VIPs. Unlike a NetworkPolicy, it also
-//! drops packets that are not for a pod. So this node sends UDP probes to a peer, which returns them like a client's
-//! packets. This node then forwards them toward that peer's address instead of a pod's. Its rules record and drop the
-//! probes that have passed the filters. A *control* is a probe that must pass for a round's failure to count.
+//! This test starts when the `clients` module has found that this node drops a client's packets on their way to a pod.
+//! The cause may be a NetworkPolicy or a host firewall. A host firewall also defeats kube-proxy here, so the node
+//! should then give up its VIPs.
+//!
+//! A NetworkPolicy affects only packets for pods. To tell the two apart, the test forwards packets to another
+//! destination:
+//!
+//! 1. This node sends a UDP probe for the VIP to a peer, with the source address to test.
+//! 2. The peer sends it back, so that it arrives like a client's packet.
+//! 3. This node translates the destination to the peer's address, where it would normally use a pod's.
+//! 4. If the probe passes the node's filters, the proxy's rules record that and drop it.
+//!
+//! A *round* tests several source addresses at once. Two of its probes are *controls*, which the firewall in question
+//! would not affect. A failure counts only if both pass.
 //!
 //! For example, n1 forwards only packets from the cluster's own addresses. It drops the probes from the client's
 //! address and from an arbitrary one, and passes the probe from n2's address. n2 does forward a datagram from the
@@ -76,7 +86,8 @@ impl Firewall {
         self.evidence.verdict().is_some()
     }
 
-    /// Assumes the fault until a round passes, so that a restart does not bring the VIPs back.
+    /// Adopts the previous proxy's verdict that the firewall is at fault. It stands until a round passes, so that a
+    /// restart does not bring the VIPs back.
     pub(super) const fn restore(&mut self, now: Duration) {
         self.evidence = Evidence::inherit(Scope::Node, now, ());
     }
@@ -93,8 +104,10 @@ impl Firewall {
         }
     }
 
-    /// Starts a round if one is due, and returns its probes. The verdict ends if no client is filtered any more, or if
-    /// there is no other node to move the VIPs to.
+    /// Starts a round if one is due, and returns its probes. `filtered_client` is a client whose packets this node
+    /// drops.
+    ///
+    /// Forgets the verdict if there is no such client any more, or no other node to move the VIPs to.
     pub(super) fn probe(
         &mut self,
         now: Duration,

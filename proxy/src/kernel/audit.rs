@@ -1,7 +1,8 @@
 //! Compares an nftables table with the ruleset that the proxy installed, to detect changes by other programs.
 //!
-//! The sets that the proxy fills are compared element by element. Rules are only counted, because a rule that another
-//! program has added or edited lacks the marker [`OWN_RULE`].
+//! The sets that the proxy fills are compared element by element. The proxy marks each of its rules with [`OWN_RULE`],
+//! and a rule that another program adds or edits lacks that marker. For rules, it is therefore enough to count the
+//! marked and the unmarked ones.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -85,7 +85,7 @@ const fn digest(fields: &'static [Field], seed: u32) -> Operand {
     }
 }
 
-/// The key of a node in [`Set::Heartbeats`].
+/// The key of a node in [`Set::Heartbeats`], which lists the nodes that have recently sent a proxy heartbeat.
 pub(super) fn heartbeat_fields(node: IpAddr) -> [Field; 1] {
     [constant(node_id(node))]
 }
@@ -123,7 +123,8 @@ pub(super) fn key(set: Set) -> Vec<Operand> {
         Set::Endpoints => Operand::all(&slot_fields(1)),
         Set::Bindings => Operand::all(&binding_fields(0)),
         Set::Clients => client_key(0).into(),
-        // A whole flow is too long for the key of a map that rules change.
+        // The key of a map that rules change must fit 16 bytes, or `nft` 1.0.6 crashes on a saved copy of the rule. A
+        // whole flow is longer, so its addresses and protocol are hashed.
         Set::Connections | Set::Recent => vec![
             digest(&[Field::Source, Field::Destination, Field::Protocol], 1),
             Operand::Field(Field::SourcePort),

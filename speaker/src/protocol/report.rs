@@ -146,8 +146,8 @@ impl Reporter {
             .filter(|before| before.diagnosis.is_none());
         let conflict_before = reported.and_then(|before| before.conflict.as_ref());
         let now = timestamp(&Time(context.wall));
-        // An owner can raise its epoch without a move, so `since` changes only with the last move or when the owner
-        // is set or cleared.
+        // `since` is the time of the last move. A new epoch does not reset it, because an owner can raise its epoch
+        // without a move.
         let since = match reported {
             Some(before) if before.last_move == last_move && before.owner.is_some() == owner.is_some() => {
                 before.since

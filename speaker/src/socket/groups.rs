@@ -97,8 +97,8 @@ impl SolicitedNodeGroups {
         refused
     }
 
-    /// Makes [`Self::join`] leave and rejoin every group, so that the kernel sends new MLD reports. A group stays
-    /// joined until its batch.
+    /// Makes [`Self::join`] leave and rejoin every group, so that the kernel sends new MLD reports, as after a link
+    /// flap. That can take several calls, and each group stays joined until a call reaches it.
     pub fn join_again(&mut self) {
         self.again = self.joined.keys().copied().collect();
     }

@@ -13,7 +13,8 @@ use crate::time::Time;
 /// Probe rounds within the one interval of probing.
 const PROBE_ROUNDS: u32 = 5;
 
-/// Monitors one member. Times are on the heartbeat detector's run clock, which leaves out stalls of this process.
+/// Monitors one member. Its times are on a clock that stops while this process is stalled, so that a local stall does
+/// not count as the member's silence.
 #[derive(Debug)]
 pub(super) struct Monitor {
     /// The member's heartbeat interval.

@@ -3,7 +3,10 @@
 //! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest epoch
 //! wins.
 //!
-//! For example, this node takes a VIP from n1 at epoch 5, which starts its [`Term`]. When the node is drained, its
+//! To hand a VIP over, the owner sends a peer an *offer* with the next epoch. The peer accepts by gossiping its own
+//! record at that epoch. The old owner keeps answering until that record arrives.
+//!
+//! For example, this node takes a VIP from n1 at epoch 5, which starts its [`Term`]. When the user drains the node, its
 //! [`Handover`] goes from `None` to `Queued`, and to `Offered` with the target n3 and epoch 6. When n3's record
 //! arrives, this node drops the whole [`Owned`].
 
@@ -29,7 +32,8 @@ use crate::util::small::SmallSet;
 #[derive(Clone, Debug)]
 pub(crate) struct Term {
     pub(crate) epoch: Epoch,
-    /// This node's position in the takeover order. Of two records with the same epoch, the lower slot wins.
+    /// This node's rank among the candidates when it took the VIP, starting at 0. If two nodes take a VIP at the same
+    /// epoch, the lower slot wins.
     pub(crate) slot: u8,
     pub(crate) reason: MoveReason,
     /// The former owner, if known.
@@ -42,11 +46,12 @@ pub(crate) struct Term {
 #[derive(Clone, Debug)]
 pub(crate) struct Owned {
     pub(crate) term: Term,
-    /// The interfaces to announce on. The set is empty only while the VIP is on offer because they disappeared.
+    /// The interfaces to announce on. Empty only if this node has lost them all, and is offering the VIP to a peer.
     pub(crate) interfaces: SmallSet<IfIndex>,
     /// Counters that make the announcer send gratuitous ARP or unsolicited NA packets when they change.
     pub(crate) trigger: AnnounceTrigger,
-    /// The claim's latest resource version from this node's own watches; 0 until they have shown it.
+    /// The claim's latest resource version from this node's own watches; 0 until they have shown it. If the claim is
+    /// deleted, this version is gossiped, so that a peer whose watch lags does not take the VIP.
     pub(crate) claim_version: u64,
     /// Other hosts that answer for the VIP.
     pub(crate) conflicts: Conflicts,
@@ -65,7 +70,7 @@ pub(crate) struct Owned {
     status: Status,
 }
 
-/// The inputs of the claim's status for which no other component detects a change.
+/// The values whose change requires a new claim status. Other components detect changes of the remaining values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Status {
     epoch: Epoch,
@@ -94,15 +99,15 @@ pub(crate) struct PendingOffer {
     /// When the offer is next sent.
     pub(crate) send_at: Time,
     pub(crate) deadline: Time,
-    /// The deadline has passed. Only a timer sets this, because the speaker reads its sockets before it runs timers. If
-    /// any input compared the deadline with the clock, it could fail an offer whose acceptance is waiting in the
-    /// socket.
+    /// Whether the deadline has passed. Use this flag instead of comparing `deadline` with the clock, because the
+    /// target's acceptance may be waiting unread in the socket. Only a timer sets the flag, and the speaker reads its
+    /// sockets before it runs timers.
     pub(crate) is_expired: bool,
 }
 
 impl Owned {
-    /// `was_used` is whether gossip has shown the VIP announced under this claim. A new VIP is first probed for
-    /// conflicts.
+    /// A VIP that has never been announced is first probed for another host that uses the address. `was_used` is true
+    /// if gossip has shown that some node has already announced it under this claim.
     pub(crate) fn new(term: Term, interfaces: SmallSet<IfIndex>, claim: &ClaimInfo, was_used: bool) -> Self {
         let mut hold_down = Sparse::<HoldDown>::default();
         hold_down.update(|hold_down| *hold_down = HoldDown::new(claim.move_to.as_ref()));
@@ -167,8 +172,11 @@ impl Owned {
         self.conflicts.yielded().is_some() && self.answering().is_empty()
     }
 
-    /// Whether the claim's status shows a competing owner: it has a higher epoch, or the same epoch and a node that
-    /// this one does not hear. A tie with a live peer is settled by gossip instead.
+    /// Whether the claim's status shows a competing owner. Two owners that get no gossip from each other still write
+    /// the same status, and can notice each other there.
+    ///
+    /// A higher epoch always counts. The same epoch counts only if the named node is not live, because gossip settles a
+    /// tie with a live peer.
     pub(crate) fn is_outbid(&self, claim: &ClaimInfo, peers: &Peers) -> bool {
         match Epoch(claim.status_epoch).cmp(&self.term.epoch) {
             Ordering::Greater => true,
@@ -202,7 +210,7 @@ impl Owned {
         }
     }
 
-    /// Moves to a higher epoch, which voids a pending offer.
+    /// Moves to a higher epoch. This voids a pending offer, because a late acceptance now loses to this node's record.
     pub(crate) fn raise_epoch(&mut self, epoch: Epoch) {
         self.term.epoch = epoch;
         self.term.slot = 0;
@@ -211,8 +219,11 @@ impl Owned {
         }
     }
 
-    /// Stores the peers' competing records, which lose to this node's. Returns `None` if they are unchanged, and otherwise
-    /// the peers whose record is new. That list is empty if records have only disappeared.
+    /// Stores the records of peers that also act as the owner, but lose to this node. Such a peer may have attracted
+    /// the clients, so the caller announces the VIP again after each change.
+    ///
+    /// Returns `None` if nothing has changed. Otherwise returns the peers with a new record, to which the caller sends
+    /// the winning one. That list is empty if records have only disappeared.
     pub(crate) fn note_losing_records(
         &mut self,
         records: impl Iterator<Item = Record>,

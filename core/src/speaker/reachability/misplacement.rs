@@ -1,13 +1,17 @@
 //! Finds a link that is meant for another network but attached to the main LAN (the one that carries gossip), as when a
 //! virtual machine's interface lacks its VLAN tag.
 //!
-//! Probing the router cannot show that, because a Linux router answers ARP for all its addresses on every interface.
+//! A speaker normally tests a link by sending ARP requests to the network's router. A misplaced link can pass that
+//! test, because a Linux router answers ARP for all its addresses on every interface. The network's clients still
+//! cannot reach the link.
+//!
 //! For example, n1's eth1 should be on a VLAN, but shares the main LAN with its eth0:
 //!
 //! 1. n1 sends a frame, the *echo*, from eth1 to eth0. It arrives, so both are on one segment, which may be intended.
 //! 2. n2 reports that its own link to the VLAN *works*: a router or a client answers there.
-//! 3. n1 probes n2's link from eth1. A reply would show that n2 is wired the same way. After four *rounds* (400 ms each)
-//!    without one, eth1 is misplaced and counts as *cut off*, so that the network's VIPs move away.
+//! 3. n1 probes n2's link from eth1, once per *round* of 400 ms. A reply would show that n2 is wired the same way.
+//! 4. Four rounds pass without a reply. The working network is thus on a segment that eth1 does not reach. eth1 counts
+//!    as *cut off*, so that the network's VIPs move away.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -24,7 +28,8 @@ const ECHO_LIFETIME_ROUNDS: u32 = 3 * ECHO_INTERVAL_ROUNDS + 1;
 /// The rounds after which the peers that have replied are probed again.
 const RECHECK_INTERVAL_ROUNDS: u32 = 20;
 
-/// The rounds in which a working peer must not reply, before the link counts as misplaced.
+/// The unanswered probes of working peers at which the link counts as misplaced. A round without a miss takes one off
+/// the count.
 const MISSES_TO_CONFIRM: u8 = 4;
 
 #[derive(Debug, Default)]
@@ -138,8 +143,8 @@ impl Default for State {
 impl State {
     const fn in_next_round(self, is_miss: bool) -> Self {
         let Self::Testing { misses } = self else {
-            // Stay misplaced even without a miss. While a router restarts, no peer's link is known to work, so no peer
-            // is probed.
+            // A round without a miss does not prove a repair, because it may have had no probe. While a router
+            // restarts, for example, no peer's link is known to work, so none is probed.
             return Self::Misplaced;
         };
         let misses = if is_miss {

@@ -3,8 +3,14 @@
 //! A finding says which clients of a Service an obstacle, such as a firewall or a route, keeps from this node's pods.
 //! The peers read it to apply the same fallback. A restarted proxy reads its own, so that the fallback stays in force.
 //!
-//! The Lease names one blocked client as the example, with the cause and the *step* that serves it: masquerade or
-//! kube-proxy. A [`Subject`] is a client's address together with the *frontend* (VIP, protocol and port) that it uses.
+//! The Lease lists each blocked client with the *step* that serves it: masquerade or kube-proxy. It describes one of
+//! them in full, as the example. Peers send probes from that client's address, to learn whether they have the same
+//! obstacle.
+//!
+//! The Lease can also name a client that this node serves. Say that n2 blocks client A, and knows no other client. n1
+//! publishes B, and n2 sends probes from B's address. If they pass, only A falls back, and not the whole Service.
+//!
+//! A [`Subject`] is a client's address together with the *frontend* (VIP, protocol and port) that it uses.
 
 use std::net::SocketAddr;
 
@@ -18,7 +24,7 @@ use crate::steering::{Frontend, Protocol, Subject};
 pub(crate) struct Published<'a> {
     /// An obstacle that all clients meet. Older proxies read only this.
     pub(crate) general: Option<Obstacle>,
-    /// The report about single clients.
+    /// The individual clients that the node blocks, and one that it serves.
     pub(crate) clients: Option<&'a Clients>,
 }
 
@@ -61,7 +67,8 @@ impl<'a> Published<'a> {
         })
     }
 
-    /// Whether the obstacle blocks all clients, or all that were tested (`spares_none`). `None` if some may be served.
+    /// How widely the obstacle applies: to all clients, or to all that the node has tested (`spares_none` in the
+    /// Lease). `None` if it may affect only the listed clients.
     fn extent(self) -> Option<Extent> {
         if self.general.is_some() {
             return Some(Extent::All);
@@ -73,7 +80,8 @@ impl<'a> Published<'a> {
     }
 }
 
-/// What to publish about a Service; `None` if there is nothing. `served` is a working client for the peers to imitate.
+/// The Lease's entry for a Service; `None` if there is nothing to publish. `served` is a client that this node's pods
+/// have answered, whose address the peers may use in probes.
 pub(crate) fn describe(uid: &str, finding: Option<&Finding>, served: Option<Subject>) -> Option<Clients> {
     if finding.is_none() && served.is_none() {
         return None;

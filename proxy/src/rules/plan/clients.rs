@@ -7,9 +7,15 @@
 //! For example, the rule `[In(Fallbacks), goto(Decline)]` gets the twin `[In(FallbackClients), goto(Decline)]`. A rule
 //! runs from left to right until a statement does not match.
 //!
-//! The *entry node* is where a client's packets arrive. A *notice* is a copy of a packet that it sends to its peers.
-//! The proxy reads the active clients from the set `Served`, and the flows that await a reply from `Attempts`. A
-//! *permit* is an expiring set that the proxy renews; without it, the rules stop steering.
+//! The remaining rules keep a fallback to kube-proxy in force. Say that n2 has the pod, and has found a client blocked.
+//! The client's packets arrive on n1, its *entry node*, which now leaves them to kube-proxy. n2 then no longer sees the
+//! client's address, and would forget the client as idle after ten minutes. So n1 sends n2 a *notice*, a copy of one of
+//! the client's packets, every 2 s.
+//!
+//! The rules pass what they see to the proxy in two sets. `Served` has the active clients. `Attempts` has the flows
+//! that await a reply, whose clients the proxy may test for a block.
+//!
+//! A *permit* is an expiring set that the proxy renews. A rule that requires it stops matching once the proxy is gone.
 
 use std::mem;
 
@@ -55,8 +61,9 @@ fn watch_fallback_clients(ruleset: &mut Ruleset) {
             .rules_mut(chain)
             .insert(0, for_fallback_client(&[goto(Chain::FallbackClient)]));
     }
-    // On the pod's node, the chain `Learn` gets the notice, and marks the client as active. The new rule drops the
-    // notice, so it must follow the rules that learn where established (`MidStream`) connections are.
+    // On the pod's node, notices arrive in the chain `Learn`. The new rule marks the client as active and drops the
+    // notice. The existing rules must see it first: from a notice about an established TCP connection (`MidStream`),
+    // they record which node has that connection.
     let learn = ruleset.rules_mut(Chain::Learn);
     let after_connections = learn
         .iter()
@@ -65,11 +72,13 @@ fn watch_fallback_clients(ruleset: &mut Ruleset) {
     learn.insert(after_connections, for_fallback_client(&[Add(Set::Served), DROP]));
 }
 
-/// Handles a packet of a client that is left to kube-proxy.
+/// The chain for each packet of a client that is left to kube-proxy. It records the client's activity for the proxies,
+/// and does not change the packet's path.
 fn report_activity() -> Vec<Rule> {
     vec![
-        // Watch for missing replies only in a UDP flow that a peer still steers here. The replies of the client's other
-        // flows may arrive through a tunnel, and would look missing.
+        // A peer may still steer one of the client's UDP flows here. List that flow in `Attempts`, so that the proxy
+        // notices if it gets no reply. The client's other flows are left out: their replies may arrive through a
+        // tunnel, and would look missing.
         vec![
             UDP,
             // The TTL shows that a peer has steered the packet here.

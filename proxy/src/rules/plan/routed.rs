@@ -1,11 +1,13 @@
 //! The rules for *routed* VIPs: those outside the nodes' subnets, which a BGP router sends to the nodes.
 //!
-//! A router that drops invalid packets must see both directions of a connection. A client on the nodes' LAN would get
-//! its replies directly, and after an ICMP redirect also send directly. The node therefore passes both on to the
-//! router.
+//! A router with a stateful firewall drops a connection's packets as invalid unless it sees both directions. That is a
+//! problem for a client on the nodes' own LAN. Its requests go through the router, but a node would reply to it
+//! directly. After an ICMP redirect, its requests bypass the router too. These rules send such replies and requests
+//! through the router.
 //!
-//! Pods on the host network are exempt, and their traffic takes the same way as with kube-proxy. Forwarding sends a
-//! copy and drops the original, which the node's own TCP stack would take as a failure to send.
+//! Pods on the host network are exempt, and their traffic takes the same way as with kube-proxy. The statement
+//! `Forward` works by sending a copy and dropping the original. Such a pod's replies come from the node's own TCP
+//! stack, which would take that drop as a failure to send.
 //!
 //! For example, 192.168.1.50 connects to the VIP 10.9.0.1. A request that arrives with the TTL 64 has bypassed the
 //! router, so the node sends it there, and steers it when it comes back with a lower TTL. The pod's reply goes to the
@@ -51,7 +53,10 @@ pub(super) fn add(ruleset: &mut Ruleset, steering: Steering<'_>) {
     }
 }
 
-/// Removes a connection from the maps that cache its node, if that node no longer has flows of the port.
+/// Removes a connection's cached node, if that node no longer has flows of the Service port.
+///
+/// The maps `Connections` and `Recent` cache the node of each connection, and the chain `Follow` forwards by them.
+/// `Select` looks that node up for the statements after it, and `Deselect` clears the result.
 ///
 /// The router may send packets to a node without a pod, say n1. The peers do not tell n1 where connections are, so n1
 /// caches a guess, say n2. n2 may only be relaying the connection to n3. It stops relaying once it has no flows of the
@@ -89,7 +94,8 @@ fn keep_lan_clients_on_router(ruleset: &mut Ruleset, steering: Steering<'_>, rou
             jump(Chain::FromLan),
         ];
         ruleset.rules_mut(Chain::Follow).insert(0, request);
-        // `Tracked` excludes the forwarded copy, which passes this hook again. `FromOutside` excludes the host network.
+        // The copy that `Forward` sends passes this hook again. It is untracked, so `Tracked` prevents a loop.
+        // `FromOutside` excludes the replies of pods on the host network.
         let reply = vec![
             DestinationIn(subnet),
             FromRouted,
@@ -122,7 +128,8 @@ fn drop_unserved(host: &Host, routed: &Routed) -> Vec<Rule> {
     rules
 }
 
-/// Forwards a request that has bypassed the router to it, unless the router is the client.
+/// The rules that send a LAN client's request to the router, if its TTL shows that it has not been there. The router's
+/// own requests are exempt.
 fn from_lan(router: IpAddr, ports: &[ServicePort]) -> Vec<Rule> {
     let host_network_vips: BTreeSet<IpAddr> = ports
         .iter()

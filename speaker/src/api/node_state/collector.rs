@@ -61,7 +61,7 @@ pub(super) struct Collector {
     faults: Faults,
     /// Since when each BGP session has been down, by peer.
     bgp_down: BTreeMap<String, Time>,
-    /// When to start reporting; `None` until every peer has been heard or missed.
+    /// When to publish the first report. `None` until every peer is known to be either a gossip member or missing.
     warm_at: Option<Time>,
     /// The results of the address check, in which speakers test each other's VIPs, as of the last report.
     checks: Vec<AddressCheck>,
@@ -269,8 +269,10 @@ fn network(sample: &Sample, own: &NodeInfo, cluster: &Cluster<'_>) -> Network {
     network
 }
 
-/// Whether no link has this address. The sample is more recent than the kernel check, but lacks tunnels and links
-/// that are down, so both are consulted.
+/// Whether no link of this node has the address.
+///
+/// Two sources are needed. `sample` is current, but omits tunnels and links that are down. `kernel` covers all links,
+/// but comes from an earlier check.
 fn is_missing(address: IpAddr, sample: &Sample, kernel: &KernelView) -> bool {
     let usable = &sample.interfaces.usable;
     let mut addresses = usable.iter().flat_map(|link| &link.addresses);
@@ -280,8 +282,8 @@ fn is_missing(address: IpAddr, sample: &Sample, kernel: &KernelView) -> bool {
     let Some((checked_address, links)) = &kernel.node_ip else {
         return false;
     };
-    // `links` had the address at the kernel check, and may be empty. Those that are in the sample have lost it
-    // since, as the test above showed. Any other, such as a tunnel, may still have it.
+    // `links` are the links that had the address at the earlier check. The test above showed that no link in the sample
+    // has it now. A link outside the sample, such as a tunnel, may still have it.
     let is_in_sample = |name: &String| usable.iter().any(|link| link.name == *name);
     *checked_address == address && links.iter().all(is_in_sample)
 }

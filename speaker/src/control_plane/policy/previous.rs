@@ -1,14 +1,18 @@
 //! Decides how long the owner keeps the connections of the previous owner alive, and when it returns the VIP.
 //!
-//! A VIP moves as soon as its owner is silent, so that new requests succeed. That node may only have paused or
-//! restarted its program, so the new owner passes its connections' segments on instead of resetting them. It also
-//! returns the VIP, because a hypervisor's filter may drop the segments that it passes on.
+//! The control plane VIP moves as soon as its owner is silent, so that new requests succeed. The open TCP connections
+//! still end at the API server of that *previous owner*, which may only have paused or restarted its speaker. The new
+//! owner does not know those connections, and would reset them. Instead it *relays* their segments to the previous
+//! owner.
+//!
+//! A hypervisor's filter may drop relayed segments. The new owner therefore also returns the VIP once the previous
+//! owner is healthy.
 //!
 //! For example, the VM of n1 pauses for 2 s. n2 takes the VIP, and relays the segments of connections that it does
 //! not know to n1. When n1 is healthy again, n2 returns the VIP. Had n1 stayed silent for 5 s, n2 would have reset
 //! those connections.
 //!
-//! A *standby* is a node that does not own the VIP. The *epoch* is a counter that rises with each change of owner.
+//! The *epoch* is a counter that rises with each change of owner.
 
 use std::time::Duration;
 
@@ -26,7 +30,7 @@ const RESTART: Duration = Duration::from_secs(30);
 /// How long the previous owner may take to become healthy once it is back. Its etcd member must first rejoin.
 pub(super) const RECOVERY: Duration = Duration::from_secs(10);
 
-/// The state of a peer.
+/// Whether gossip reaches a peer, and whether that peer could serve the VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Presence {
     Absent,
@@ -37,8 +41,9 @@ pub(super) enum Presence {
 
 /// The previous owner of one VIP.
 ///
-/// A standby remembers it too, because the VIP can move again before that node is back: while it is away, etcd may have no
-/// leader, and the nodes recover in any order.
+/// Non-owners remember it too, because the VIP can move again before it is back. For example, n1 pauses and n2 takes
+/// the VIP. Without n1, etcd may have no leader, so all API servers fail for a moment. If n3 recovers first, it gets
+/// the VIP, and must know that the connections are on n1.
 #[derive(Debug, Default)]
 pub(super) struct Previous {
     /// The previous owner, while its connections are kept.
@@ -54,8 +59,8 @@ pub(super) struct Previous {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Role {
     #[default]
-    Standby,
-    /// A standby that still remembers the previous owner.
+    NonOwner,
+    /// A non-owner that still remembers the previous owner.
     Remembering {
         until: Time,
     },
@@ -75,7 +80,7 @@ struct Node {
     until: Time,
 }
 
-/// What the previous owner gets.
+/// What the current owner must pass to the previous owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Owed {
     /// The segments of its connections.
@@ -101,16 +106,16 @@ impl Previous {
     /// Records whether this node has lost all peers and its API server. In each update, call this before the other
     /// methods.
     ///
-    /// The cause may be a rebooting switch, so the previous owner's silence proves nothing. The switch may also
-    /// bring that node's port up last. The wait is therefore extended until [`GRACE`] after this node's isolation
-    /// ends.
+    /// While this node is cut off, as by a rebooting switch, it could not hear even a healthy previous owner. The
+    /// switch may also bring that node's port up last. The wait is therefore extended until [`GRACE`] after this node's
+    /// isolation ends.
     pub(super) fn set_cut_off(&mut self, now: Time, is_cut_off: bool) {
         let was_cut_off = self.is_cut_off;
         self.is_cut_off = is_cut_off;
         if was_cut_off && let Some(node) = &mut self.node {
             node.until = node.until.max(now + GRACE);
             if !self.is_owner() {
-                self.remember_as_standby(now);
+                self.remember_as_non_owner(now);
             }
         }
     }
@@ -126,7 +131,7 @@ impl Previous {
         let was_owner = self.is_owner();
         match self.role {
             Role::Remembering { until } if until <= now => {
-                self.role = Role::Standby;
+                self.role = Role::NonOwner;
                 self.node = None;
             }
             Role::Contested { until } if until <= now => self.role = Role::Owner,
@@ -134,7 +139,7 @@ impl Previous {
         }
         match (was_owner, announcement) {
             (false, Some(_)) => self.role = Role::Owner,
-            (true, None) => self.remember_as_standby(now),
+            (true, None) => self.remember_as_non_owner(now),
             _ => {}
         }
         let Some(announcement) = announcement else {
@@ -172,11 +177,11 @@ impl Previous {
         if self.is_owner() && self.node.is_none() {
             self.role = Role::Contested { until: now + GRACE };
         }
-        // A standby remembers the lost owner, in case the VIP comes here later. An earlier owner that is still owed
+        // A non-owner remembers the lost owner, in case the VIP comes here later. An earlier owner that is still owed
         // the VIP takes precedence.
         if was_owner && !self.is_owner() && !self.owes_vip_to_other_than(Some(name)) {
             self.node = Node::new(now, name.clone(), MoveReason::NodeDown);
-            self.remember_as_standby(now);
+            self.remember_as_non_owner(now);
         }
     }
 
@@ -199,7 +204,8 @@ impl Previous {
         }
     }
 
-    /// The node to which this owner passes unknown connections. The flag is true while that node is not healthy.
+    /// The node to which this owner relays unknown connections. The flag is true while that node is not healthy. It may
+    /// then never return, so the relayed connections are recorded for a later reset.
     pub(super) fn relay(&self) -> Option<(&NodeName, bool)> {
         if !self.is_owner() {
             return None;
@@ -227,7 +233,7 @@ impl Previous {
     pub(super) fn poll_timeout(&self) -> Option<Time> {
         let role = match self.role {
             Role::Remembering { until } | Role::Contested { until } => Some(until),
-            Role::Standby | Role::Owner => None,
+            Role::NonOwner | Role::Owner => None,
         };
         let awaited = self.node.iter().filter(|node| node.progress != Progress::Healthy);
         awaited.map(|node| node.until).chain(role).min()
@@ -237,7 +243,7 @@ impl Previous {
         matches!(self.role, Role::Owner | Role::Contested { .. })
     }
 
-    fn remember_as_standby(&mut self, now: Time) {
+    fn remember_as_non_owner(&mut self, now: Time) {
         self.role = Role::Remembering {
             until: now + GRACE + RECOVERY,
         };

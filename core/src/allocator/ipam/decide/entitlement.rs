@@ -74,14 +74,16 @@ pub(super) struct Finder<'a> {
     pub(super) neighbors: Neighbors<'a>,
     /// The addresses that hosts outside the cluster use.
     pub(super) conflicted: &'a ConflictedAddresses,
-    /// The requested addresses, or else `spec.externalIPs`.
+    /// The addresses that the Service asks for. If it requests none, its `spec.externalIPs` count as the request.
     pub(super) requested: &'a [IpAddr],
     /// The addresses in the Service's address record, if its status has none.
     pub(super) address_record: &'a [IpAddr],
     pub(super) service: &'a Service,
     /// The Service's sharing key, ports, traffic policy and pod selector.
     pub(super) terms: &'a SharingSpec,
-    /// The terms from before an edit, for the addresses where the new terms do not fit the other holders yet.
+    /// The Service's terms from before a recent edit, by address. A user who changes the sharing key of two Services
+    /// writes them one at a time. The first keeps the address under its old terms for a while, so that the second can
+    /// follow.
     pub(super) previous_terms: &'a PreviousTerms,
     /// The Service's part in an exchange of addresses with other Services.
     pub(super) swap: Option<&'a Swap>,
@@ -119,8 +121,10 @@ impl Finder<'_> {
         entitlements
     }
 
-    /// Sorts the entitlements, and drops those that appear only in the status and exceed the namespace's quota. Many
-    /// clients can write a status, so it must not be a way around the quota.
+    /// Sorts the entitlements, and applies the namespace's quota to those with the relation `InStatus`.
+    ///
+    /// An address in a Service's status is adopted without a claim, as after a migration from another load balancer.
+    /// Many clients can write a status, so that must not be a way around the quota.
     fn drop_over_quota(self, entitlements: &mut Vec<Entitlement>) {
         entitlements.sort_unstable();
         let key = &self.service.key;
@@ -158,7 +162,7 @@ impl Finder<'_> {
             None if is_in_status => (Relation::InStatus, table.layout().pool_of(address)?),
             // Another Service has the address in its status.
             None if table.in_status().contains(address) => return None,
-            // Only the address record can have led to an address that is entirely unused.
+            // The address has no claim and is in no status, so `find` must have taken it from the address record.
             None => (Relation::Recorded, table.layout().pool_of(address)?),
             Some(state) => {
                 let relation = self.relation(address, state, is_in_status)?;
@@ -203,7 +207,8 @@ impl Finder<'_> {
 
     /// Whether the Service may take a quarantined address at once, although another Service held it last.
     ///
-    /// A claim that is still Releasing does not qualify, because it is needed to clean up its last holder.
+    /// Before its quarantine, a claim is in the state Releasing, in which the owner stops announcing the address. That
+    /// state cannot be skipped, because the claim is still needed to clean up after its last holder.
     fn skips_quarantine(self, address: IpAddr) -> bool {
         let key = &self.service.key;
         let Some(state) = self.table.get(address) else {
@@ -227,8 +232,8 @@ impl Finder<'_> {
         if is_in_other_status || state.is_in_use_elsewhere() {
             return false;
         }
-        // Finally, the Service must want this particular address. Its address record shows that it used the
-        // address before, which outranks another Service's `spec.externalIPs`. A mere request does not.
+        // Finally, the Service must want this particular address. If its address record has the address, it has used it
+        // before, and that is enough. Otherwise it gives way to any Service that has the address in `spec.externalIPs`.
         if self.address_record.contains(&address) {
             return true;
         }
@@ -273,8 +278,8 @@ impl Finder<'_> {
         } else {
             return self.relation_as_joiner(address, state);
         };
-        // The pool's rule against sharing across namespaces only stops newcomers from joining others. Here the Service
-        // already uses the address or would be its only holder, so `CrossNamespace` waives that rule.
+        // A pool can forbid sharing across namespaces, but that applies only to a Service that joins other holders.
+        // This Service already uses the address, or would be its only holder. Passing `CrossNamespace` skips that rule.
         self.fits_holders(address, state, Sharing::CrossNamespace)
             .then_some(relation)
     }

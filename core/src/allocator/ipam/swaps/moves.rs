@@ -78,7 +78,7 @@ impl Ipam {
         {
             return None;
         }
-        // An address displaces a different one of the same family.
+        // A Service has at most one address per family. `displaces` finds a different target of the same family.
         let has_two_of_one_family = targets.iter().any(|target| displaces(&targets, *target));
         if has_two_of_one_family || !targets.iter().all(|target| pool_addresses.can_allocate(*target)) {
             return None;
@@ -121,7 +121,8 @@ impl Ipam {
         let pool = table.pool_of(address)?;
         let conflicts = |other: &ServiceKey| other != key && !self.may_share(entry, other, pool);
         let state = table.get(address);
-        // A rival request could win the address, and leave this Service without any.
+        // A swap releases this Service's address first. If a third Service also waits for the target, it could get the
+        // target, and leave this Service with no address.
         let is_rival = |other: &ServiceKey| {
             conflicts(other) && state.is_none_or(|state| !state.is_reserved_for_others(other))
         };

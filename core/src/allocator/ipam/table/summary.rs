@@ -50,8 +50,8 @@ impl AddressTable {
     /// The summary of an address, or `None` if it is free.
     pub(super) fn summary(&self, address: IpAddr) -> Option<Summary> {
         let Some(state) = self.states.get(&address) else {
-            // The address has no claim. It is free unless a Service's status lists it, or it is withheld from
-            // automatic allocation.
+            // The address has no claim. It is free unless it is in the status of a Service, or is *withheld* from
+            // automatic allocation, as when a pending Service requests it.
             if !self.in_status.contains(address) && !self.withheld.contains(address) {
                 return None;
             }
@@ -98,8 +98,8 @@ impl AddressTable {
                 is_auto_assignable: self.is_automatic(pool, address),
             });
         }
-        // No pool contains the address. An assigned one still counts toward its former pool if a typo may be the
-        // cause.
+        // No pool contains the address. Perhaps the user mistyped the pool's entry that covered it. A Service keeps its
+        // address in that case, so the address still counts toward that pool.
         match bucket {
             Bucket::Assigned => {
                 let pool = self.pool_with_invalid_entry(address, state)?;

@@ -4,8 +4,14 @@
 //! to forward to, and would break the connections that resume if n1 has only paused. So n2 waits for up to 60 s. When
 //! a pod becomes ready on another node, the wait ends 100 ms later, and the usual takeover follows.
 //!
-//! A node is *silent* if its kernel does not answer ARP or NDP probes. A speaker is *ready* once it has finished its
-//! startup. It *asks for grace* periods if it has the failover profile `auto`.
+//! When a speaker's heartbeats stop, its peers send ARP or NDP probes to its node (see `speaker/grace.rs`). A reply
+//! means that only the speaker has failed, and that the kernel still forwards the VIP's connections. A node that does
+//! not reply is *silent*. It may be dead, or it may be a VM that has paused for a snapshot.
+//!
+//! A *grace period* is the time that a former owner gets to return. Each speaker tells its peers in advance which
+//! periods it wants. It asks for them only if the user has given it the failover profile `auto`.
+//!
+//! A *ready* speaker is one that has finished its startup. That is unrelated to the Ready condition of its Node.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -41,8 +47,9 @@ enum Departure {
     Unobserved,
     /// The node's speaker timed out, or crashed and was replaced.
     Down,
-    /// The node released the VIP as ineligible, but the VIP was waiting already or the node's speaker is not ready.
-    /// That is how a node looks when it returns after its cable was pulled.
+    /// The node has probably returned after its cable was pulled. It released the VIP as ineligible when it lost the
+    /// link, but could not tell its peers then. The late release is recognized in either of two ways: the VIP is
+    /// waiting already, or the node's speaker is not ready.
     Unplugged,
     /// The node released the VIP as ineligible while its speaker was ready and in contact.
     Ineligible,
@@ -65,7 +72,8 @@ impl Departure {
 impl<'a> FormerOwner<'a> {
     /// Identifies and classifies a VIP's former owner. `None` means that there is no node to wait for.
     ///
-    /// `previous` is the VIP's wait so far. `auto_since` is when this speaker started, if it has the profile `auto`.
+    /// `previous` is the VIP's wait so far. `auto_since` is this speaker's start time, and is `None` unless its
+    /// failover profile is `auto`.
     pub(super) fn find(
         vip: IpAddr,
         history: Option<&'a History>,
@@ -96,8 +104,10 @@ impl<'a> FormerOwner<'a> {
         Self::from_status(vip, auto_since, candidates)
     }
 
-    /// The owner in the claim's status, if its Node is Ready. Only a speaker with the profile `auto` waits for such an
-    /// owner, and counts from its own start.
+    /// Takes the former owner from the claim's status, for a speaker that did not see the loss. The time of the loss is
+    /// unknown, so this speaker's start stands in for it.
+    ///
+    /// Requires that this speaker has the failover profile `auto`, and that the former owner's Node is Ready.
     fn from_status(vip: IpAddr, auto_since: Option<Time>, candidates: Candidates<'a>) -> Option<Self> {
         let started_at = auto_since?;
         let cluster = candidates.cluster_state();
@@ -118,7 +128,7 @@ impl<'a> FormerOwner<'a> {
     }
 }
 
-/// The result of a rule that applies.
+/// Why and until when one rule wants the VIP to wait.
 #[derive(Clone, Copy, Debug)]
 struct Delay {
     reason: Reason,
@@ -162,7 +172,10 @@ impl UnownedVip<'_> {
         })
     }
 
-    /// The time that the former owner gets to return. A speaker that is live again gets 1 s more to finish syncing.
+    /// The time that the former owner gets to return.
+    ///
+    /// A speaker that has just returned announces nothing until it has learned from its peers who owns each VIP. It
+    /// gets 1 s more for that (`timing.sync`).
     fn grace_period(&self, timing: &Timing) -> Option<Delay> {
         let mut delay = self.first_grace_rule()?;
         if self.candidates.peers().is_live(self.former.node) {
@@ -173,7 +186,7 @@ impl UnownedVip<'_> {
 
     /// The result of the first rule that applies, even if its deadline has passed.
     fn first_grace_rule(&self) -> Option<Delay> {
-        // The former owner's speaker is ready, but may not announce the VIP.
+        // The former owner's speaker is running, but its node is not eligible for this VIP. Waiting cannot help.
         if self.candidates.is_ruled_out(self.vip, self.former.node) {
             return None;
         }
@@ -209,6 +222,8 @@ impl UnownedVip<'_> {
             Departure::Unobserved | Departure::Down | Departure::Unplugged => {
                 self.trusts_pod_list() && has_all_pods()
             }
+            // An exiting speaker leaves a VIP to its successor only to keep connections open. A steered VIP keeps them
+            // when it moves.
             Departure::Exited if self.is_steered => false,
             // In a rolling update, the former owner can exit before this newly started speaker has listed the pods.
             // Assume then that the former owner has them all.
@@ -219,8 +234,11 @@ impl UnownedVip<'_> {
 
     /// Whether this speaker can rely on its list of pods, even if its watch is failing.
     ///
-    /// No pod can start while the API server is down. That server is probably down if the watch worked until the
-    /// former owner failed, or if the former owner had lost its watches too.
+    /// An outdated list might lack a new pod on another node, and the VIP would then wait needlessly. But no pod can
+    /// start while the API server is down for everyone. Either of two signs suggests such an outage:
+    ///
+    /// - This speaker's watch worked until the former owner failed.
+    /// - The former owner had lost its watches too.
     fn trusts_pod_list(&self) -> bool {
         if self.candidates.pod_view().was_current_at(self.former.lost_at) {
             return true;
@@ -237,8 +255,10 @@ impl UnownedVip<'_> {
         Some(self.after_loss(Reason::PodsNodeSilent, LONGEST_WAIT))
     }
 
-    /// The pods' node is not silent, and only lacks a speaker. Waits 8 s from the loss or, if the node has been silent
-    /// since, from its return. The total is at most 60 s.
+    /// Waits for a speaker to start on the pods' node, which is not silent.
+    ///
+    /// The speaker gets 8 s from the loss. If the node was silent in between, the 8 s count from its return instead.
+    /// For example, a node that is silent for 30 s gets 38 s in all. The limit is 60 s.
     ///
     /// A steered VIP waits only if the node has been silent.
     fn speaker_restarting(&self) -> Option<Delay> {
@@ -251,7 +271,8 @@ impl UnownedVip<'_> {
         Some(self.after_loss(Reason::SpeakerAway, period))
     }
 
-    /// The former owner's speaker has failed, but its kernel still forwards. Waits 4.5 s.
+    /// The former owner's speaker has failed, but its kernel still forwards the connections that a move would break.
+    /// Waits 4.5 s, which outlasts a stall of 4 s.
     fn speaker_stalled(&self) -> Option<Delay> {
         if !self.peer.asks_for_grace() {
             return None;
@@ -259,7 +280,8 @@ impl UnownedVip<'_> {
         Some(self.after_loss(Reason::SpeakerAway, self.peer.stall))
     }
 
-    /// The former owner's node does not answer, but has returned from such a silence before. Waits 3.5 s.
+    /// The former owner's node does not answer, but has returned from such a silence before, as a VM does after a
+    /// snapshot. Waits 3.5 s, which outlasts a pause of 3 s.
     fn paused_before(&self) -> Option<Delay> {
         if self.peer.pause.is_zero() {
             return None;
@@ -284,8 +306,11 @@ impl UnownedVip<'_> {
         }
     }
 
-    /// A local link came up after the loss. A restarting switch takes all links down and brings them up one by one, so
-    /// the former owner's link may be next. Waits 3 to 4.5 s from the link's return, with any profile, steered or not.
+    /// Waits if one of this node's links came up after the loss. A restarting switch takes all links down and brings
+    /// them up one by one, so the former owner's link may be next.
+    ///
+    /// The wait ends 3 to 4.5 s after the local link came up. It applies to every failover profile, and to steered VIPs
+    /// too.
     fn links_returning(&self) -> Option<Delay> {
         if !self.former.departure.may_be_link_loss() {
             return None;
