@@ -74,7 +74,8 @@ const CYCLE: Duration = Duration::from_secs(30);
 /// The length of a round, which is a little longer than a probe with all its retransmissions.
 const ROUND: Duration = Duration::from_millis(1_500);
 
-/// The rounds for which a live peer's failure stands unless the peer repeats it.
+/// A speaker repeats its failed checks to its peers in every round. They forget a failure after this many rounds
+/// without a repetition.
 const REPORT_LIFETIME_ROUNDS: u8 = 7;
 
 /// The upper 16 bits of every TCP sequence number of a speaker with this seed. A socket filter can select the answers by
@@ -128,9 +129,11 @@ pub(crate) struct AddressCheck {
     rounds: Rounds,
     /// The probes that this node sends, mostly for its peers' checks.
     prober: Prober,
-    /// The VIPs for which this node answers a prober's ARP or NDP requests without owning them.
+    /// The VIPs for which this node answers a prober's ARP or NDP requests without owning them. A hypervisor may
+    /// filter each address differently, so only a reply for the VIP itself shows whether this node could announce it.
     stand_ins: StandIns,
-    /// Probes the pods of nodes that have gone silent on the LAN.
+    /// Probes the pods of nodes that have gone silent on the LAN. A VIP normally waits for a silent node that has all
+    /// its pods. If those pods still answer, as over a second network, it need not wait.
     silent_nodes: SilentNodes,
     /// The checks that fail through each peer, with the rounds since the peer last reported them. They do not age while
     /// the peer's speaker is down, so they survive its restart.
@@ -287,8 +290,10 @@ impl AddressCheck {
         }
     }
 
-    /// Adopts the failures that a peer remembers about this node, but only just after a restart. Later on, a failure that
-    /// this speaker does not know is one that it has cleared.
+    /// Adopts the failures that a peer remembers about this node.
+    ///
+    /// A peer sends such a reminder when this node stops repeating a failure. Just after startup, the cause is that
+    /// the restart erased the failure. Later, the cause is that the check has passed, so the reminder is ignored.
     fn restore_own_failures(&mut self, now: Time, checks: Vec<Check>) {
         if now >= self.started_at + ROUND * REPORT_LIFETIME_ROUNDS.into() {
             return;

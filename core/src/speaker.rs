@@ -162,7 +162,7 @@ impl Speaker {
         Self::with_detection(config, detection, now)
     }
 
-    /// Like [`Self::new`], with `detection` in place of the configured profile.
+    /// Like [`Self::new`], with `detection` in place of the configured failover profile.
     pub fn with_detection(config: membership::Config, detection: Detection, now: Time) -> Self {
         Self::with_timing(config, detection, Timing::default(), now)
     }
@@ -199,7 +199,8 @@ impl Speaker {
         self.ownership.trust_requested_moves();
     }
 
-    /// Replaces this node's own decisions to keep, yield or abstain from a VIP, which the control plane VIP uses.
+    /// Replaces this node's *stance* on each VIP: keep it, yield it to a healthier peer, or never own it. Only the
+    /// control plane VIP has a stance, because its nodes cannot read shared settings from the API server.
     pub fn set_stances(&mut self, now: Time, stances: Stances) {
         self.ownership.set_stances(now, stances);
     }
@@ -250,9 +251,9 @@ impl Speaker {
         self.reachability.set_gateways(gateways);
     }
 
-    /// Replaces the Services that the datapath steers. Moving their VIPs breaks no connection, so those VIPs move to
-    /// their pods even while in use, and are taken over without a grace period. They do still wait for a silent node
-    /// that has all their pods.
+    /// Replaces the Services that the datapath steers. Moving a steered VIP breaks no connection. It may therefore
+    /// move to a node with its pods while clients use it, and a takeover needs no grace period. The exception is a
+    /// silent node that has all the VIP's pods: peers still wait for it.
     pub fn set_protection(&mut self, protection: Arc<Protection>) {
         self.ownership.set_protection(protection);
     }
@@ -280,7 +281,8 @@ impl Speaker {
         self.ownership.handle_conflicting_host(now, vip, link, host);
     }
 
-    /// Starts handing over all VIPs. Call [`Self::leave`] once [`Ownership::is_drained`].
+    /// Starts handing over all VIPs, because this speaker is about to exit. Call [`Self::leave`] once
+    /// [`Ownership::is_drained`].
     pub fn handle_drain(&mut self, now: Time) {
         self.ownership.handle_drain(now);
     }
@@ -337,8 +339,11 @@ impl Speaker {
 
 /// Probes of peers and networks, and their results.
 impl Speaker {
-    /// The next ARP or NDP frame for a silent peer's own address, a host on a second network or the address check. Send
-    /// them all after each turn.
+    /// The next ARP or NDP frame to send. Send them all after each turn.
+    ///
+    /// A *kernel probe* asks for a silent peer's own address. The peer's kernel answers even while its speaker is
+    /// stalled, so a reply tells a stall from a pause. The frames that test second networks, and those of the address
+    /// check, are returned here too.
     pub fn poll_kernel_probe(&mut self) -> Option<(IfIndex, Frame)> {
         let probe = self
             .peers
@@ -400,7 +405,10 @@ impl Speaker {
         missing.filter(|(node, _)| node != self.ownership.node())
     }
 
-    /// Returns, once, the age of a pause of this node that a peer has just reported. The driver should store it.
+    /// How long ago this node paused, if a peer has just told it of a pause. Each pause is returned once.
+    ///
+    /// A VM's own clock may not show a pause, so its peers tell it. For the next 28 days, the node then asks them for
+    /// a grace period for pauses. The driver should store the time, so that this survives a restart.
     pub const fn poll_pause(&mut self) -> Option<Duration> {
         self.peers.grace.poll_pause()
     }
@@ -605,7 +613,8 @@ impl Speaker {
             .grace
             .advance(now, &mut self.membership, &self.ownership);
         self.update_peer_states(now);
-        // A peer that is down keeps its BGP routes preferred until its grace period ends.
+        // Lowering this node's MED draws traffic away from a peer that is down. That waits until the peer's grace
+        // period ends, at `routes_until`.
         self.peers
             .route_metric
             .advance(now, |node| self.ownership.routes_until(node));
@@ -616,7 +625,7 @@ impl Speaker {
     fn advance_reachability(&mut self, now: Time) {
         self.reachability.advance(now, &mut self.ownership);
         while let Some((peer, report)) = self.reachability.poll_report() {
-            // If sending fails, the next round repeats the report.
+            // If sending fails, the next round of probes repeats this reachability report.
             _ = self.membership.send(&peer, &report);
         }
     }

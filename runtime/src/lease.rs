@@ -2,12 +2,12 @@
 //!
 //! Safety does not depend on the Lease: the API server prevents a double allocation even with two leaders. It
 //! can therefore be short, and a killed leader is replaced within 5 s. A leader that cannot renew steps down
-//! 1 s before the Lease expires and continues as a standby.
+//! 1 s before the Lease expires and continues as a follower.
 //!
 //! Clocks are never compared between hosts. A Lease expires when the observer has seen no change for its
 //! duration.
 //!
-//! For example, the leader renews at 0 s and then loses the API server. It steps down at 3 s. A standby that first read
+//! For example, the leader renews at 0 s and then loses the API server. It steps down at 3 s. A follower that first read
 //! that renewal at 0.4 s takes the Lease at 4.4 s.
 //!
 //! kube-runtime has no leader election, and kubert and kube-leader-election require an older kube.
@@ -36,7 +36,7 @@ pub const DURATION: Duration = Duration::from_secs(4);
 /// How often the leader renews.
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often a standby reads the Lease, which bounds how late its expiry timer starts.
+/// How often a follower reads the Lease, which bounds how late its expiry timer starts.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The leader steps down after this long without a renewal, leaving 1 s for in-flight requests to finish.
@@ -49,7 +49,7 @@ pub struct Term {
     until: Arc<AtomicU64>,
 }
 
-/// The current term, or `None` on a standby.
+/// The current term, or `None` on a follower.
 pub type Leadership = watch::Receiver<Option<Term>>;
 
 /// Acquires and renews the Lease.
@@ -82,7 +82,7 @@ impl Term {
 }
 
 impl Elector {
-    /// Creates a standby. The identity must be unique to this process.
+    /// Starts as a follower. The identity must be unique to this process.
     pub fn new(client: Client, namespace: &str, name: &str, identity: String) -> (Self, Leadership) {
         let (term, leadership) = watch::channel(None);
         let elector = Self {
@@ -226,7 +226,7 @@ impl Elector {
         }
     }
 
-    /// Releases the Lease so that a standby need not wait for it to expire.
+    /// Releases the Lease so that a follower need not wait for it to expire.
     async fn release(mut self) {
         self.term.send_replace(None);
         let Some(lease) = self.election.released() else {

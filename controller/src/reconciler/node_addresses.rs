@@ -36,7 +36,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const RETRY: Duration = Duration::from_secs(5);
 
 /// Distinguishes the Nodes' own addresses from VIPs that a Node merely lists, as with k3s's `--node-external-ip`.
-/// The difference is whether the Node or the claim had the address first, so standby replicas track it too.
+/// The difference is whether the Node or the claim had the address first, so follower replicas track it too.
 #[derive(Default)]
 pub(super) struct OwnAddresses {
     due: Time,

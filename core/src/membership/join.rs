@@ -1,11 +1,13 @@
 //! The join loop: discovers peers at startup and after losing all of them.
 //!
-//! foca does not announce itself again once it has no peers, so one lost datagram could isolate a member
-//! permanently. The loop sends Hello to the seeds and all former members until one is active. It then keeps
-//! contacting a few missing addresses at a time, so that separately formed groups merge.
+//! Gossip reaches only the peers that a speaker already knows. foca, the SWIM library, does not look for peers again
+//! once it has none, so one lost datagram could isolate a speaker permanently. This loop therefore keeps sending
+//! `Hello` to former members and to the *seeds*, the addresses where speakers may run. A speaker replies with
+//! `Welcome`, which lets the sender join through it.
 //!
-//! foca is the SWIM library. *Seeds* are the addresses where speakers may run, and this member is *connected* while
-//! foca has an active peer.
+//! For example, n1 starts with the seeds n2 and n3, and sends both a Hello every 300 ms. n2 replies, and n1 is then
+//! *connected*: foca has an active peer. n1 still sends n3 a Hello every 500 ms. If n3 has formed a separate group
+//! behind a partition, the groups merge when one of those Hellos gets through.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -23,10 +25,10 @@ const CONNECTED_INTERVAL: Duration = Duration::from_millis(500);
 const CONNECTED_FANOUT: usize = 3;
 /// Minimum time between rounds.
 const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(50);
-/// After this long, peers are assumed to be absent or unreachable.
+/// How long the pod's readiness waits for a first peer. After that, peers are assumed to be absent or unreachable.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The join loop.
+/// Decides which addresses get a Hello, and when.
 #[derive(Debug)]
 pub(super) struct Join {
     seeds: BTreeSet<SocketAddr>,

@@ -3,9 +3,14 @@
 //! `election` and `conflict`, and `transitions` carries out the result.
 //!
 //! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest epoch
-//! wins. An *orphan* is an unowned VIP that is not waiting for its former owner. Its candidates each have a *turn* to
-//! take it, 50 ms apart. In a handover, the owner *offers* the VIP to a *target*. After a *stall* of its process, a
-//! speaker is *resuming* until it knows the current owners again.
+//! wins.
+//!
+//! An *orphan* is an unowned VIP that is not waiting for its former owner. Its candidates each have a *slot* in which
+//! to take it: the best candidate first, and the others 50 ms apart. In a handover, the owner *offers* the VIP to a
+//! *target*.
+//!
+//! In a *stall*, the speaker's process does not run, so peers may take its VIPs. Afterwards, the speaker is *resuming*
+//! until it knows the current owners again.
 //!
 //! | Situation | Action |
 //! |---|---|
@@ -49,7 +54,8 @@ const BATCH: usize = 1_000;
 impl Ownership {
     /// Reconciles dirty VIPs and publishes the result. After a full batch, the rest waits for the next timeout.
     pub(super) fn reconcile(&mut self, now: Time) {
-        // Let the pod view detect a stall of this process, after which it treats arriving pod changes as old.
+        // Pod changes that arrive just after a stall may have happened long before. Pass the time to the pod cache, so
+        // that it can detect a stall.
         self.cluster.pods.advance(now);
         // After startup, a stall or an isolation, stop waiting for the peers if all have reported their records.
         self.finish_syncing(now);
@@ -151,8 +157,10 @@ impl Ownership {
         self.takeovers.enqueue(now, vip, turn_at, &mut self.timers);
     }
 
-    /// Drops a *tombstone*, an owner's gossiped report that the claim was deleted, once it has proved wrong: this
-    /// node's watches work, and have kept showing the claim for minutes.
+    /// Drops a tombstone that has proved wrong.
+    ///
+    /// An owner that sees its claim deleted gossips a *tombstone*. That keeps a peer whose watch lags from taking the
+    /// VIP. The tombstone is wrong if this node's watches work, and still show the claim minutes later.
     fn expire_tombstone(&mut self, now: Time, vip: IpAddr) {
         let claim = self.cluster.state().claims.get(&vip).map(Arc::as_ref);
         let watched = if self.follows_api() { claim } else { None };
@@ -207,13 +215,15 @@ impl Ownership {
         let Some(epoch) = epochs::poll_raise(now, vip, owned, history, candidates, &mut self.timers) else {
             return;
         };
-        // A pending offer has a lower or equal epoch, so the raise cancels it. Delay the next one as after a refusal.
+        // An offer lets its target publish this node's epoch plus one. The raise reaches at least that epoch, so it
+        // cancels a pending offer. Delay the next offer, as after a refusal.
         handover::back_off(now, owned, self.timers.timing());
         let previous = PreviousOwnership {
             epoch: owned.term.epoch,
             was_own: true,
         };
-        // If this node turns out to be cut off from its peers, it returns to the previous epoch.
+        // Remember the previous epoch. If this node later finds that it was cut off from its peers, it publishes that
+        // epoch instead, and so loses to the owner that kept serving clients.
         self.isolation.note_raise(vip, previous);
         self.transitions()
             .raise_epoch(vip, epoch, MoveReason::FloorRaised);
@@ -249,7 +259,7 @@ impl Ownership {
         // This node may keep the VIP. If a peer ranks higher, the VIP moves once its wait, such as flap damping, is
         // over.
         let wanted = OptionalMove::find(now, vip, owned, candidates);
-        // The hold-down is a timer that runs for as long as the move stays possible.
+        // The hold-down measures how long the move has been possible without interruption. The wait below uses it.
         update_hold_down(now, owned, claim, wanted.as_ref());
         let mut due = None;
         if let Some(wanted) = wanted {
@@ -261,14 +271,15 @@ impl Ownership {
         }
         self.handovers.set_wanted(vip, owned, due);
 
-        // A new VIP is first probed for other hosts that use it. Once that allows it, start announcing.
+        // Before a new VIP is announced, ARP or NDP probes look for other hosts that use it. Start announcing if their
+        // result allows it.
         if owned.conflicts.try_finish_probe(claim, &owned.interfaces) {
             self.planner.request_burst(vip, owned);
             self.transitions().publish_owned(vip);
         }
     }
 
-    /// Ranks the orphans (unowned VIPs that do not wait), and takes those for which this node's turn has come.
+    /// Ranks the orphans (unowned VIPs that do not wait), and takes those for which this node's slot has begun.
     fn take_orphans(&mut self, now: Time) {
         // `is_current` means that this speaker knows the current owners: it is neither starting nor resuming.
         let may_take = self.lifecycle.is_current() && !self.lifecycle.is_exiting();
@@ -299,7 +310,7 @@ impl Ownership {
     }
 
     fn take_orphan(&mut self, now: Time, vip: IpAddr) {
-        // The turn may have been postponed or lost since the VIP was queued.
+        // Since the VIP was queued, this node may have moved to a later slot, or lost its slot.
         let turn_at = takeover::turn_at(vip, &self.vips, &self.peers, self.timers.timing());
         if turn_at.is_none_or(|at| now < at) {
             self.vips.requeue([vip]);
@@ -316,7 +327,8 @@ impl Ownership {
             return;
         };
         let previous = takeover::previous_ownership(vip, claim, &self.vips, &self.peers);
-        // If this node turns out to be cut off from its peers, it returns to the previous epoch.
+        // Remember the previous epoch. If this node later finds that it was cut off from its peers, it publishes that
+        // epoch instead, and so loses to the owner that kept serving clients.
         self.isolation.note_raise(vip, previous);
         if self.transitions().take(now, vip, term).is_ok() {
             self.takeovers.note_taken(now, vip);

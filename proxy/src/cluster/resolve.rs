@@ -176,7 +176,8 @@ impl<'a> Resolver<'a> {
             return (Vec::new(), Some(Fallback::Disabled));
         }
         let mut fallback = service.sources.clone().err().map(Fallback::InvalidSourceRange);
-        // Leave the Service to kube-proxy if a port may need a conntrack helper, as FTP does. A pin overrides that.
+        // Leave the Service to kube-proxy if a port may need a conntrack helper, as FTP does, unless the Service's
+        // annotation forces a step.
         if fallback.is_none()
             && service.pin.is_none()
             && let Some(helper) = service.ports.iter().find_map(view::Port::helper)

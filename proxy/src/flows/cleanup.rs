@@ -23,8 +23,8 @@ use crate::backend::Stale;
 use crate::steering::peers::PeerState;
 use crate::steering::{Flow, Frontend, Protocol, Steering};
 
-/// The delays after which a port's diverted flows are reclaimed. There are several, because a peer that learns of its
-/// pod later than this node hands the flow back to kube-proxy.
+/// When to reclaim a port's diverted flows, counted from the return of an endpoint. One attempt may be too early. If
+/// n1 learns of a pod on n2 before n2 does, n1 steers the flow to n2, which leaves it to kube-proxy again.
 const RECLAIM_AFTER: [Duration; 3] = [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(4)];
 
 /// The rules that have just come into force.
@@ -56,7 +56,7 @@ pub(super) struct Cleanup {
     rules: Rules,
     lowered: BTreeSet<(Frontend, Step)>,
     failing: BTreeSet<SocketAddr>,
-    /// The peers whose connections are reset.
+    /// The peers that are down. The rules reset the connections that were on them.
     dead: BTreeSet<IpAddr>,
     /// The endpoints on live nodes of each UDP port on the direct path.
     live: BTreeMap<Frontend, BTreeSet<SocketAddr>>,
@@ -69,7 +69,8 @@ impl Cleanup {
         self.rules = Rules::Damaged;
     }
 
-    /// Whether kube-proxy may have taken flows of any port.
+    /// Whether this process's rules were missing or altered before the current update. kube-proxy may then have taken
+    /// flows of any port.
     pub(super) fn rules_had_lapsed(&self) -> bool {
         self.rules != Rules::Own
     }
@@ -95,8 +96,9 @@ impl Cleanup {
         self.lowered = applied.lowered;
         self.failing = applied.failing;
 
-        // A dead node's connection is reset only if no live node has a conntrack entry for it. This node may still have
-        // the entry of an earlier, closed connection from the same client port, so delete those when a peer dies.
+        // The rules reset a dead node's connection once they find that no live node has a conntrack entry for it. But
+        // the client may have used the same port for an earlier connection to this node. That closed entry would match
+        // the packets, and prevent the reset. So delete the closed entries when a peer dies.
         let dead: BTreeSet<IpAddr> = steering
             .peers
             .iter()
@@ -138,8 +140,10 @@ impl Cleanup {
         let frontends = ports.iter().map(|port| port.frontend);
         match self.rules {
             Rules::Own => Vec::new(),
+            // An old copy of the rules may have translated these flows to a pod that is gone.
             Rules::Damaged => frontends.map(Stale::Unreplied).collect(),
             Rules::Inherited => {
+                // A packet that arrived while there were no rules left an entry without NAT, which hides the real flow.
                 let mut stale = Vec::from_iter(frontends.map(Stale::Untranslated));
                 // The previous rules may have translated flows to endpoints that were removed while no proxy ran.
                 for port in ports {

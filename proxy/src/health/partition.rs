@@ -1,11 +1,14 @@
 //! Decides which nodes stop exchanging steered traffic when a firewall blocks the path between two of them.
 //!
-//! A packet of an unknown flow is passed from node to node in search of its conntrack entry, so all nodes must skip the
-//! same ones. One end of each blocked path therefore *isolates* itself: it leaves its Services to kube-proxy, and says
-//! so in its Lease. The other nodes go on steering the Services that have no pod on it.
+//! Only one node has a flow's conntrack entry. If that node is unknown, the packet is passed from node to node in
+//! order of address. A blocked path between two nodes breaks this chain for all nodes, so all must skip the same end
+//! of it.
+//!
+//! That end *isolates* itself, and leaves its Services to kube-proxy. It says so in its Lease, the object in which
+//! each proxy publishes its state. The other nodes go on steering the Services that have no pod on the isolated node.
 //!
 //! For example, if n1 can reach neither n2 nor n3, n1 isolates itself at once. If only the path between n1 and n3 is
-//! blocked, both wait 5 s for the other's report. Then n3, which has the higher address, isolates itself.
+//! blocked, each waits 5 s to see whether the other isolates itself. Then n3, which has the higher address, does so.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -80,8 +83,9 @@ const fn may_run_proxy(state: PeerState) -> bool {
 
 /// Whether steered traffic passes between this node and any peer.
 ///
-/// The path to a silent peer cannot be tested, and keeps its last state. If only one path is blocked, that old state
-/// still counts. Several blocked paths suggest a new firewall at this node, so only a peer that answers counts then.
+/// The path to a silent peer cannot be tested, so it stays marked as open if it was open before. That mark is trusted
+/// while at most one path is blocked. Several blocked paths suggest a new firewall on this node, which would block the
+/// untested path too.
 fn has_open_path(environment: Environment<'_>, paths: &Paths) -> bool {
     let nodes = || environment.members.iter().map(|member| member.address);
     let blocked_paths = nodes().filter_map(|node| paths.blocked(node)).count();
@@ -101,7 +105,8 @@ fn loses_tie_break(own_address: IpAddr, peer: &Member<'_>, path: Blocked, watche
     if reported_isolation(peer).is_some() {
         return false;
     }
-    // The peer's report of its isolation may still be on its way. A path is settled once it has been blocked for 5 s.
+    // The peer may have isolated itself in a Lease update that has not arrived yet. So wait until the watches work and
+    // the path is *settled*: blocked for 5 s.
     if !watches_work || !path.is_settled {
         return false;
     }

@@ -20,7 +20,7 @@ use crate::rules::diff::Command;
 use crate::rules::{Chain, Forwarding, Key, Role, Set, Value};
 
 /// The user data that marks the proxy's rules: a type, a length and a value. `nft` does not know the type, so a rule
-/// that it has restored or edited lacks the marker.
+/// that it has restored or edited lacks the marker. That is how the proxy detects changes by other programs.
 pub(super) const OWN_RULE: [u8; 3] = [0xfe, 1, 1];
 
 /// The table that commands apply to.

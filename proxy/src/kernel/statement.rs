@@ -9,6 +9,10 @@
 //!
 //! A packet's TTL encodes its [`Phase`], the reason why a peer forwarded it. A *permit* is an expiring set of the
 //! interfaces on which the rules may steer.
+//!
+//! Many statements match the proxy's own test packets. A *liveness probe* is a datagram that a peer's rules send back,
+//! which shows that the peer forwards packets. A *proxy heartbeat* tells the rules that its sender's proxy runs. A
+//! *path probe* is a TCP segment from a foreign address, which tests whether steered traffic passes between two nodes.
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::{Range, RangeInclusive};
@@ -54,7 +58,8 @@ const STATUS_DNAT: u32 = 1 << 5;
 /// The seed of the hash that assigns flows to nodes. It must be the same on all nodes.
 const HASH_SEED: u32 = 0xfe22_01b0;
 
-/// The XOR mask that scrambles a destination port and restores it. It maps common ports to unlikely ones.
+/// The XOR mask that hides a packet from kube-proxy's IPVS services, by changing its destination port to an unlikely
+/// one. Applying the mask again restores the port.
 const PORT_TOGGLE: u16 = 0xf5a3;
 
 const SAMPLES_PER_SECOND: u64 = 200;
@@ -97,7 +102,7 @@ fn append(rule: Program, statement: &Statement, forwarding: Forwarding) -> Progr
         Statement::MidStream => rule.tcp_flags(SYN | ACK).compare(NotEqual, &[SYN]),
         Statement::OutOfWindow => out_of_window(rule),
         Statement::IcmpError => icmp_error(rule),
-        // The payload byte names the permit that a liveness probe tests, or the kind of a heartbeat.
+        // The payload byte names the permit that a liveness probe tests, or the kind of a proxy heartbeat.
         Statement::Probe(address, permit) => probe(rule, address, permit as u8, permit as u8),
         Statement::HeartbeatTo(address, least) => probe(rule, address, least as u8, Heartbeat::Current as u8),
         // A node counts as heard until its element in `Heartbeats` expires. `Hear` renews that element.
@@ -199,6 +204,7 @@ fn in_range(rule: Program, field: Field, range: IpNet) -> Program {
         .compare(Equal, &octets(range.network()))
 }
 
+/// Matches a TCP segment without SYN, FIN or RST that conntrack considers invalid.
 fn out_of_window(rule: Program) -> Program {
     rule.has_bit(Field::ConntrackState, STATE_INVALID)
         .tcp_flags(FIN | SYN | RST)
@@ -289,8 +295,8 @@ fn icmp_error(rule: Program) -> Program {
     }
 }
 
-/// Matches a liveness probe or heartbeat to `address` whose payload byte is in `first..=last`. The TTL 255 proves that
-/// no router has forwarded it.
+/// Matches a liveness probe or proxy heartbeat to `address` whose payload byte is in `first..=last`. The TTL 255
+/// proves that no router has forwarded it.
 fn probe(rule: Program, address: SocketAddr, first: u8, last: u8) -> Program {
     rule.equals(Field::Ttl, &[u8::MAX])
         .equals(Field::Destination, &octets(address.ip()))
@@ -303,7 +309,8 @@ fn heartbeat_key(rule: Program, node: IpAddr) -> Program {
     rule.load(&set::heartbeat_fields(node))
 }
 
-/// Turns a UDP datagram to `address` into its reply, by swapping its addresses and ports.
+/// Turns a UDP datagram to `address` into its reply, by swapping its addresses and ports. This is how the rules answer
+/// a liveness probe without involving the proxy.
 fn reflect(rule: Program, address: SocketAddr) -> Program {
     rule.load(&[Field::Source])
         .store_address(Field::Destination)
@@ -367,7 +374,7 @@ fn hash_in_range(rule: Program, hash: FlowHash, range: &Range<u32>, parts: u32) 
         .compare(LessThanEqual, &(range.end - 1).to_be_bytes())
 }
 
-/// Selects the node whose ID is loaded.
+/// Stores the loaded node ID in the packet's priority, where later statements read it as the selected node.
 fn select(rule: Program) -> Program {
     rule.then(Expressions::Meta(vec![
         Meta::Key(MetaKey::Priority),

@@ -1,8 +1,15 @@
 //! The nftables sets and maps, with their limits and their names in the kernel.
 //!
-//! A *frontend* is a VIP with a protocol and a port. A *search* passes the packet of an unknown flow along the
-//! frontend's *tracking nodes*, those that may have its conntrack entry. A *notice* is a copy of a packet that tells a
-//! peer where its flow is. A *trial* is a set of probes with which the proxy imitates clients.
+//! The rules handle each packet in the kernel, so all that they know is in these sets. The proxy writes the cluster's
+//! state into some. The rules fill the others, to remember flows or to show the proxy what they have seen. For
+//! example, the proxy lists n3 in `Live`. The rules then forward a SYN to n3, and record that in `Connections`.
+//!
+//! A *frontend* is a VIP with a protocol and a port. Only the node of a flow's pod has the flow's NAT state, so the
+//! other nodes must find that node. In a *search*, a packet visits each of the frontend's *tracking nodes*, which are
+//! the nodes that may have its conntrack entry. The flow's node can also send its peers a *notice*: a copy of a
+//! packet, from which they learn where the flow is.
+//!
+//! A *trial* is a set of probes with which the proxy imitates clients, to find firewalls and routes that block them.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,19 +19,22 @@ use crate::steering::Permit;
 /// A set or a map. The proxy fills the variants up to `Endpoints`, and the rules fill the others from the traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Set {
-    /// The index of each steered interface. The elements expire unless the proxy renews them, which turns steering off.
+    /// The indexes of the interfaces on which the rules may steer. The proxy keeps renewing the elements. If it stops,
+    /// they expire, and the rules stop steering.
     Permit(Permit),
-    /// The index of each interface that replies can leave by.
+    /// The indexes of the interfaces that lead to clients. A reply that leaves by another, such as a tunnel, may be
+    /// lost.
     Exits,
-    /// Maps a peer's address to its ID.
+    /// Maps a peer's address to its ID. The rules also use it to test whether a packet's source is a peer.
     Ids,
-    /// The source addresses of the speakers' address checks.
+    /// The addresses from which speakers open test connections to VIPs. The rules leave those connections to
+    /// kube-proxy.
     Checkers,
     /// Maps a peer's ID to the chain that forwards to it.
     Nodes,
     /// The peers that packets are sent to.
     Live,
-    /// The peers whose flows wait, because they may only be paused.
+    /// The peers that have gone silent, but may only be paused. Their flows wait for them during a grace period.
     Awaited,
     Vips,
     /// The VIPs that arrive through a router.
@@ -42,11 +52,14 @@ pub(crate) enum Set {
     MasqueradedClients,
     /// Single clients of a frontend whose new flows are left to kube-proxy.
     FallbackClients,
-    /// Pairs of a UDP or routed frontend and one of its tracking nodes.
+    /// Pairs of a frontend and one of its tracking nodes, for UDP frontends and for VIPs in `Routed`. The rules ignore
+    /// a UDP flow's recorded node once that node is no longer listed here.
     TrackingNodes,
-    /// Pairs of a frontend with session affinity and a node that its clients may return to.
+    /// Pairs of a frontend with session affinity and a node with a usable pod of it. A client returns to its recorded
+    /// node only while that node is listed here.
     Bindable,
-    /// Maps a frontend to the node of its only endpoint, or to a silent node that has all its endpoints.
+    /// Maps a frontend to the node of its only endpoint, or to a silent node that has all its endpoints. If a search
+    /// fails, the segment goes to that node, because a reset would leave the client no other pod to reconnect to.
     OnlyPods,
     /// Maps a frontend to the chain that checks its source ranges.
     Firewalls,
@@ -58,7 +71,7 @@ pub(crate) enum Set {
     Searches,
     /// Like [`Self::Searches`], but by VIP, for ICMP errors.
     VipSearches,
-    /// Maps a VIP to the chain that marks its connections for a gateway.
+    /// Maps a VIP to the chain that marks its connections, so that their replies are routed to the pool's gateway.
     Gateways,
     /// Maps a frontend to the chain that sends notices.
     Audiences,
@@ -78,7 +91,7 @@ pub(crate) enum Set {
     Bindings,
     /// The UDP flows on other nodes that wait while their node is silent, instead of moving to another pod.
     Sessions,
-    /// The flows that were announced or refreshed within the last second.
+    /// The flows that had a notice or a refresh of their records in the last second. This limits both to one a second.
     Throttled,
     /// The UDP flows from outside that this node has left to kube-proxy for lack of an endpoint.
     Diverted,
@@ -93,19 +106,22 @@ pub(crate) enum Set {
     Served,
     /// The positions in [`Self::BOUNDED`] of the sets that have lately lacked room.
     Overflows,
-    /// The IDs of the nodes whose proxies have lately said that they serve. One more ID, derived from
-    /// [`crate::steering::dummy_address`], is present while any peer says that its watches work.
+    /// The IDs of the nodes from which a proxy heartbeat has just arrived. Rules outlive their proxy, and this is how
+    /// they know which proxies still run. One extra ID stands for any peer whose API watches work. It is derived from
+    /// [`crate::steering::dummy_address`].
     Heartbeats,
-    /// The interfaces on which segments of unknown connections arrive while no peer answers.
+    /// The interfaces on which segments of unknown connections arrive while no peer answers. Such a segment shows the
+    /// proxy that this node's own link still works.
     Strays,
     /// The flows of the trials that this node has just sent.
     Trials,
-    /// Pairs of a probe's ID and a checkpoint that the probe has passed.
+    /// Pairs of a probe's ID and a checkpoint that the probe has passed. A checkpoint is a place in the rules, so the
+    /// last one shows how far the probe got.
     Results,
 }
 
 impl Set {
-    /// The sets that traffic can fill. The rules add to the others at a limited rate.
+    /// The sets that can run out of room under heavy traffic. The rules add to the other sets at a limited rate.
     pub(crate) const BOUNDED: [Self; 6] = [
         Self::Bindings,
         Self::Sessions,
@@ -176,11 +192,11 @@ impl Set {
         )
     }
 
-    /// The most elements of a set that follows the traffic.
+    /// The size limit of a set that the rules fill. `None` for a set that the proxy fills.
     pub(crate) const fn capacity(self) -> Option<u32> {
         Some(match self {
-            // Further flows are found by their hash or by a search. Further clients of Services with affinity keep
-            // their pods only while the endpoints stay the same.
+            // Flows that do not fit are found by their hash or by a search. Clients that do not fit keep their session
+            // affinity only while the endpoints stay the same.
             Self::Connections | Self::Recent | Self::Clients | Self::Bindings => 262_144,
             // Further UDP sessions can move to another pod while their node is silent.
             Self::Sessions | Self::Throttled => 65_536,
@@ -219,7 +235,7 @@ impl Set {
             | Self::Strays
             | Self::Trials
             | Self::Results => 3,
-            // Just enough for each element to be in one sample.
+            // The proxy reads this set periodically. Each element lasts just long enough to be read once.
             Self::Served => 2,
             _ => return None,
         }))

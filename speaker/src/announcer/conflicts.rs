@@ -51,7 +51,8 @@ pub(super) struct ConflictReporter {
 struct RecentHost {
     /// When the log interval began.
     since: Time,
-    /// A warning was logged in this interval. Frames of a handover are reported without one.
+    /// A warning was logged in this interval. In a handover, the peer is expected to use the VIP too, so its frames
+    /// reach the election without a warning.
     is_logged: bool,
     /// When an unsolicited frame of the host was last reported.
     unsolicited_at: Option<Time>,

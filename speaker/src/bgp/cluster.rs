@@ -61,7 +61,7 @@ pub(crate) struct Bgp {
     node: NodeName,
     objects: Objects,
     pools: Pools,
-    /// The endpoints that are so new that their node's proxy may not have rules for them yet.
+    /// The endpoints that are so new that their node's service proxy may not have rules for them yet.
     fresh: FreshEndpoints<Instant>,
     sessions: Sessions,
     config: Config,
@@ -73,7 +73,8 @@ pub(crate) struct Bgp {
     unrouted: Unrouted,
     /// The floating next hops in the election.
     next_hops: BTreeSet<IpAddr>,
-    /// The task that delays readiness. It is taken and spawned with the first complete cluster state.
+    /// The task that keeps this speaker's pod unready until its BGP sessions are up, which paces a rolling upgrade. It
+    /// is spawned with the first complete cluster state.
     startup: Option<Startup>,
 }
 
@@ -174,8 +175,9 @@ impl Bgp {
 
     /// The condition that each BGP-only claim should have, or `None` to remove one that a speaker wrote.
     ///
-    /// Empty unless this speaker is the reporter, even for removals. During an upgrade, the reporter may run an
-    /// older release, which writes layer 2 diagnoses for these claims and would restore each one that is removed.
+    /// Only the reporter writes or removes these conditions, so the result is empty on other speakers. Suppose that
+    /// the reporter n1 still runs an older release, which writes layer 2 diagnoses for BGP-only claims. If n2 removed
+    /// one, n1 would write it again.
     ///
     /// `with_speaker_conditions` takes a filter, and lists the matching claims that have no owner and a condition
     /// that a speaker wrote.
@@ -201,8 +203,9 @@ impl Bgp {
         conditions
     }
 
-    /// Drops the reports about floating next hops, which have no status. The announcer logs their conflicts.
-    /// Also adjusts the diagnoses of the VIPs that use both layer 2 and BGP.
+    /// Adapts `reports`, the claim statuses that the election wants written. A floating next hop has no AddressClaim,
+    /// so its status is dropped; the announcer logs its conflicts. A VIP that uses both layer 2 and BGP gets a
+    /// diagnosis that covers both.
     pub(crate) fn filter_reports(&mut self, reports: &mut Reports) {
         for address in &self.next_hops {
             let desired = reports.get_mut(address).and_then(Option::take);
@@ -224,7 +227,8 @@ impl Bgp {
         }
     }
 
-    /// The diagnoses of layer 2 that BGP has changed since they were reported. Call it periodically.
+    /// The claim statuses to write again, because a change in BGP has altered the diagnosis of an unowned layer 2 VIP.
+    /// Call it periodically.
     pub(crate) fn revised_diagnoses(&mut self) -> Reports {
         if self.unowned.is_empty() {
             return Reports::new();

@@ -32,8 +32,8 @@ use tokio_rustls::TlsConnector;
 
 use super::policy::Check;
 
-/// The time between polls. It is short enough for a move to finish before a client retransmits the first SYN that
-/// the closed port dropped.
+/// The time between polls. When the API server's port closes, a client's SYN is dropped. The interval is short enough
+/// for the VIP to move before the client retransmits that SYN.
 const INTERVAL: Duration = Duration::from_millis(250);
 
 /// The timeout of a poll. It outlasts the API server's two etcd checks of 2 s each, because a new request would

@@ -3,9 +3,10 @@
 //! Such a pool has a *written* IPv6 prefix in its spec, and allocates in the *current* prefix that routers advertise.
 //! Requests and reservations use the written prefix, and are translated into the current one.
 //!
-//! For example, the prefix changes from 2001:db8:1::/64 to 2001:db8:2::/64. Before any decision is made, the holder
-//! of 2001:db8:1::80 is granted that address's *successor*, 2001:db8:2::80. The rest is an ordinary change of
-//! address, which a new leader resumes from the old claims.
+//! For example, the prefix changes from 2001:db8:1::/64 to 2001:db8:2::/64. The Service on 2001:db8:1::80 is granted
+//! that address's *successor*, 2001:db8:2::80. This happens before any other allocation, so no pending Service can
+//! take the successor. Claims and statuses then change as for any new address. If the leader changes midway, the new
+//! leader derives the same successors from the old claims.
 //!
 //! A *holder* is a Service that an address is allocated to. A *layout* maps addresses to pools.
 
@@ -67,8 +68,10 @@ impl Prefixes {
         }
     }
 
-    /// Moves the IPv6 address in a Service's address record (its backup annotation) into the current prefix. The
-    /// record of a Service without addresses may date from any earlier prefix.
+    /// Moves the IPv6 address in a Service's *address record* into the current prefix.
+    ///
+    /// The record is an annotation from which a Service gets its addresses back after a restore. The prefix may have
+    /// changed since the backup. A Service that has addresses in its status is left alone.
     pub(super) fn translate_record(&self, service: &Service, hints: &mut ServiceHints) {
         if !service.status.ingress.is_empty() {
             return;
@@ -206,7 +209,8 @@ impl Ipam {
         (successor != address && is_in_pool).then(|| (successor, pool.clone()))
     }
 
-    /// Grants an address's successor to the Services that have not moved yet. Their next decision confirms or drops it.
+    /// Grants an address's successor to the Services that have not moved yet. The grant is provisional: the allocator
+    /// keeps or drops it when it next evaluates each Service's request.
     fn move_holders(&mut self, address: IpAddr) {
         let Some((successor, pool)) = self.successor(address) else {
             return;

@@ -27,8 +27,8 @@ const MAX_DELAY: Duration = Duration::from_secs(300);
 const MAX_CLAIM_DELAY: Duration = Duration::from_secs(15);
 /// The number of reverts that raises a warning. One or two may be accidental.
 const CONTESTED_AFTER: u32 = 3;
-/// Scales the quiet period after which reverts are forgotten. The period is this multiple of the delay that two
-/// more reverts would cause, so it grows with the backoff. After three reverts it is 2 × 8 s.
+/// Reverts are forgotten after a quiet period that grows with the backoff. After n reverts, the period is this factor
+/// times `delay_after(n)`. After three reverts, that is 2 × 8 s.
 const EXPIRY_FACTOR: u32 = 2;
 
 /// The revert state of one object.

@@ -95,6 +95,7 @@ impl Encoder {
         };
         let (path, as4_path) = self.paths();
         let metric = attributes.metric.map(MultiExitDiscriminator::new);
+        // A route of last resort gets the worst `ORIGIN` and `LOCAL_PREF`, so that the router prefers any other.
         let (origin, preference) = if attributes.is_last_resort {
             (Origin::Incomplete, 0)
         } else {

@@ -1,10 +1,14 @@
 //! Keeps epochs from going backward, by sharing the highest known epoch of each VIP.
 //!
 //! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest epoch
-//! wins. An owner that sees a higher epoch in its claim's status is *outbid*.
+//! wins. A new owner must therefore exceed every earlier epoch, or an outdated record could beat its own. An owner
+//! that learns of a higher epoch *raises* its own above it.
 //!
-//! A starting speaker downloads these epochs from every live peer. After that, they travel with the records. An owner
-//! is told every 80 ms that a peer knows a higher epoch, until it raises its own.
+//! Owners also write their epoch to the claim's status. An owner that sees a higher one there is *outbid*.
+//!
+//! A starting speaker downloads the highest epochs from every live peer, in *pages* of one message each. It learns
+//! later epochs from the records. If an owner's epoch is too low, its peers tell it so every 80 ms, until it raises
+//! the epoch.
 //!
 //! For example, n1 releases a VIP at epoch 7, so no owner's record has that epoch. n3 starts, downloads the 7 from n2,
 //! and takes the VIP at epoch 8. In the released message names, a *floor* is such a highest known epoch.
@@ -166,7 +170,8 @@ impl Download {
     }
 }
 
-/// Sends a window of the highest epochs `after` an address, except those that this node's records already convey.
+/// Answers a download request with up to `WINDOW` pages, starting after the address `after`. Omits the epochs that the
+/// peer also gets from this node's records.
 pub(crate) fn serve(
     to: &NodeName,
     mut after: Option<IpAddr>,
@@ -239,8 +244,10 @@ pub(crate) fn poll_raise(
 
 /// How long an owner ignores a claim status that outbids it.
 ///
-/// The usual delay is 1 s, because the record behind the status may still arrive by gossip. An owner that appears to be
-/// isolated waits a minute: it would outbid its successor, and take the VIP back when it reconnects.
+/// The usual delay is 1 s, because the record behind the status may still arrive by gossip.
+///
+/// An owner that hears no peer waits a minute. Suppose that n1 is cut off from gossip but reaches the API server, and
+/// n2 has taken its VIP. If n1 raised its epoch above n2's, n1 would take the VIP back on reconnecting.
 fn status_delay(claim: &ClaimInfo, candidates: Candidates<'_>, timing: &Timing) -> Duration {
     if let Some(successor) = &claim.status_owner
         && successor != candidates.local()

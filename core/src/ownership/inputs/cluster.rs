@@ -48,9 +48,10 @@ impl Ownership {
     /// Replaces the pods behind the VIPs. Call [`Self::handle_cluster_state`] next, which acts on both.
     pub(crate) fn set_pods(&mut self, now: Time, pods: Arc<Pods>) {
         self.cluster.pods.advance(now);
-        // Just after a stall or a failure of the watch, any listed pod may have accepted connections unnoticed.
+        // An owner tracks the `usage` of each VIP: which pods may have connections through this node. Just after a
+        // stall or a watch failure, its view of the pods is behind, so any listed pod may have connections.
         let may_have_missed_changes = self.cluster.pods.is_catching_up(now);
-        // For each VIP whose pods have changed, update `usage`: the pods that may have connections through this node.
+        // `replace` returns the VIPs whose pods have changed.
         for vip in self.cluster.pods.replace(now, pods) {
             if let Some(owned) = self.vips.owned_mut(vip) {
                 owned
@@ -87,8 +88,10 @@ impl Ownership {
         }
     }
 
-    /// Requeues the owned VIPs if this node has just returned from a peer's snapshot to its own watches. Each VIP
-    /// remembers its claim's resource version, and does not update it from a snapshot.
+    /// Requeues the owned VIPs if this node has just returned from a peer's snapshot to its own watches.
+    ///
+    /// An owner remembers each claim's resource version, so that it can later tell its peers which version was
+    /// deleted. It takes that version only from its own watch, so it must now catch up.
     fn requeue_if_snapshot_dropped(&mut self, used_snapshot: bool) {
         if used_snapshot && !self.transfer.uses_snapshot() {
             self.vips.requeue_owned();
@@ -149,7 +152,7 @@ impl Ownership {
         }
     }
 
-    /// Publishes this node's *profile*, which peers need to rank it: its lifecycle stage, interfaces and health.
+    /// Publishes the *node profile*, which peers need to rank this node: its lifecycle stage, interfaces and health.
     pub(super) fn update_profile(&mut self) {
         let cluster = self.cluster.state();
         let old = self.replicator.profile();
@@ -161,9 +164,9 @@ impl Ownership {
             is_proxy_unhealthy: cluster.is_proxy_unhealthy,
         };
         if profile.follows_api && !old.follows_api {
-            // This node's watches have just recovered. They may still list claims that an owner has reported as deleted.
-            // Such a claim counts as valid again once working watches have listed it for minutes. Requeue these VIPs to
-            // start that timeout.
+            // When an owner gossips that a claim was deleted, this node ignores its own copy of the claim. The owner
+            // may be wrong, so the claim counts again once working watches have listed it for minutes. The watches
+            // have just recovered, so requeue these VIPs to start that timeout.
             let deleted = cluster
                 .claims
                 .iter()

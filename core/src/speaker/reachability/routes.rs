@@ -25,7 +25,8 @@ const DEBOUNCE: Duration = Duration::from_secs(2);
 /// How long a router may take to restart, and to give every node its route back.
 const ROUTER_RESTART: Duration = Duration::from_secs(300);
 
-/// How long a correction stands. [`DEBOUNCE`] starts only afterwards, so several corrections in a row may be lost.
+/// How long a correction is valid unless it is repeated. The route is confirmed missing only [`DEBOUNCE`] after that,
+/// so losing a few corrections in a row does no harm.
 const CORRECTION_LIFETIME: Duration = Duration::from_secs(1);
 
 /// The default route of one node in one IP family.

@@ -88,7 +88,7 @@ fn pod_spec(flags: &ControlPlane, addresses: &[IpAddr]) -> Value {
         "hostNetwork": true,
         "dnsPolicy": "Default",
         "priorityClassName": "system-node-critical",
-        // The variables of a Service named ferrolb-* could set flags.
+        // Service links would turn a Service named ferrolb-* into `FERROLB_*` variables, which could set flags.
         "enableServiceLinks": false,
         "terminationGracePeriodSeconds": 15,
         "securityContext": {"seccompProfile": {"type": "RuntimeDefault"}},

@@ -81,6 +81,7 @@ fn template(plan: &Plan<'_>, group: &Group<'_>) -> Vec<String> {
             .iter()
             .map(|password| format!("  password \"{password}\";")),
     );
+    // The BGPPeer has the node's intervals. The router receives what the node transmits, so they are swapped.
     lines.extend(peer.bfd.map(|bfd| {
         format!(
             "  bfd {{ min rx interval {} ms; min tx interval {} ms; multiplier {}; }};",

@@ -1,11 +1,14 @@
 //! Finds *obstacles*, the firewalls and routes that keep clients from this node's pods, and notices when they are gone.
 //!
-//! A flow without a reply only raises a *suspicion*, because a port scan or a one-way protocol looks the same.
-//! *Trials*, which are probes with the client's address, then show whether masquerading or kube-proxy would serve the
-//! client. That conclusion is a *verdict*, and only this client falls back.
+//! On the *direct* path, a packet reaches the pod with the client's source address, which a firewall or route may not
+//! allow. The client then has to *fall back* to masquerading or to kube-proxy.
 //!
-//! The whole Service follows only if the direct path also fails an arbitrary address, and the clients that this node or
-//! its peers have served.
+//! A flow without a reply only raises a *suspicion*, because a port scan or a one-way protocol looks the same. This
+//! node then runs *trials*: it sends probes with the client's address to the pod, and sees how far they get. If they
+//! show that a fallback would serve the client, that is a *verdict*, and this one client falls back.
+//!
+//! A whole Service falls back only if the obstacle seems to block every client. To test that, trials also imitate an
+//! arbitrary address, and clients that this node or its peers have served before.
 //!
 //! For example, a NetworkPolicy admits client A and the nodes, but not client B. B's trials fail directly and pass when
 //! masqueraded, so B gets a verdict. Later trials also imitate A. Those probes pass, so nothing changes for A.
@@ -74,8 +77,8 @@ impl Obstacles {
         }
     }
 
-    /// Records that real clients have had traffic. That counts for all ports of a Service, because a client falls back
-    /// on all of them together.
+    /// Records that real clients have had traffic, which keeps their verdicts from being forgotten as idle. Traffic on
+    /// one port counts for the whole Service, because a client falls back on all ports together.
     pub(super) fn note_active(
         &mut self,
         now: Duration,
@@ -115,7 +118,7 @@ impl Obstacles {
         }
     }
 
-    /// Sets the clients that the peers serve, by Service UID.
+    /// Sets the clients that the peers serve, by Service UID. Trials imitate them before a whole Service falls back.
     pub(super) fn set_served_by_peers(&mut self, clients: &BTreeMap<&str, Vec<Subject>>) {
         for (service, cases) in &mut self.services {
             cases.set_served_by_peers(clients.get(service.as_str()).cloned().unwrap_or_default());
@@ -179,19 +182,20 @@ impl Obstacles {
             let Some(endpoint) = due.case.endpoint(endpoints.of(due.subject.frontend)) else {
                 continue;
             };
-            // Probes normally go to a peer and back. If those were lost lately, this node sends them to itself.
+            // A probe normally goes to a peer and back, so that it arrives like a steered packet. If such probes were
+            // lost lately, this node sends them to itself.
             let route = if due.case.uses_peer() {
                 route
             } else {
                 Route { peer: None, ..route }
             };
-            let suspect = Imitation {
+            let client = Imitation {
                 subject: due.subject,
                 endpoint,
             };
             let is_confirming = due.urgency == Urgency::Confirming;
-            // Plan the probes: for the suspected client, and for other clients as a comparison.
-            let attempts = experiment::attempts(suspect, due.other_clients, route, is_confirming);
+            // Plan the probes: for the client under test, and for other clients as a comparison.
+            let attempts = experiment::attempts(client, due.other_clients, route, is_confirming);
             // `Trial::start` appends its probes to `probes`.
             due.case
                 .start(now, Trial::start(now, attempts, route, ids, probes));

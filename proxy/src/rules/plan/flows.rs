@@ -1,5 +1,9 @@
 //! The chains that fill and follow the *flow tables*, the nftables maps that say on which peer a flow is.
 //!
+//! A hash chooses the node of a new flow, and only that node has the flow's NAT state. The hash gives other results
+//! when pods come and go, so the choice must be remembered. A flow's node can also *announce* the flow to its peers,
+//! which then remember it too. UDP depends on that, because a datagram does not show whether its flow is new.
+//!
 //! | Table | Contents |
 //! |---|---|
 //! | `Connections` | The node of each open TCP connection |
@@ -44,8 +48,8 @@ const IDLE_TCP_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long [`Recent`] has a TCP connection.
 const RECENT_TCP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a new UDP flow stays in `Sessions`. Its node may go silent just before the first refresh, which is due
-/// after 1 s. The flow must then still wait for the default grace period of 5 s.
+/// How long a new UDP flow stays in `Sessions`: 1 s until its first refresh, plus the default grace period of 5 s. If
+/// its node goes silent just before that refresh, the flow thus still waits for the whole period.
 const NEW_SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The shortest time between two notices about one flow or client.
@@ -75,8 +79,11 @@ pub(super) fn notify(audience: &[IpAddr]) -> Vec<Rule> {
     copies.chain([vec![Enter(Final)]]).collect()
 }
 
-/// Forwards to the selected node. Rules that get no heartbeats from their own proxy may be outdated, so they first try
-/// to delegate: to pass the packet to a peer whose proxy runs.
+/// Forwards a packet from its entry node to the selected node.
+///
+/// Rules stay in the kernel when their proxy stops, and then become outdated. To let them notice that, each proxy
+/// sends proxy heartbeats to its own rules and to its peers'. Rules that hear none from their own proxy first try to
+/// *delegate*: they pass the packet to a peer whose proxy they do hear.
 fn first_hop(host: &Host) -> Vec<Rule> {
     vec![
         vec![NotHeard(host.address), jump(Chain::Delegate)],
@@ -135,7 +142,7 @@ fn follow_udp() -> Vec<Rule> {
         vec![NotIn(Set::Live), Deselect, ACCEPT],
         // The proxy has stopped keeping these rules current.
         vec![NotIn(NEW_PERMIT), Deselect, ACCEPT],
-        // A DNS flow never becomes a session.
+        // A DNS lookup never waits for a silent node, so it stays out of `Sessions`.
         vec![In(Dns), RefreshFor(Recent, NEW_FLOW_TIMEOUT), TO_SELECTED],
         // Renew the flow's records at most once a second.
         vec![NotIn(Throttled), Refresh(Recent), Refresh(Sessions), THROTTLE],
@@ -198,7 +205,8 @@ fn learn() -> Vec<Rule> {
         vec![NotIn(ESTABLISHED_PERMIT), DROP],
         // A client can forge a notice, so the Service's source ranges apply.
         vec![Dispatch(Set::Firewalls)],
-        // A TCP segment after the SYN: the nodes have searched for its connection, and the sender has it.
+        // A notice that is a TCP segment other than a SYN is the result of a search. The segment went from node to
+        // node, and the sender found its conntrack entry. Record the sender, so that the next segment takes one hop.
         [vec![MidStream], record_sender(Connections, NEW_FLOW_TIMEOUT)].concat(),
         [vec![MidStream], record_sender(Recent, RECENT_TCP_TIMEOUT)].concat(),
         vec![MidStream, DROP],
@@ -221,12 +229,16 @@ fn learn() -> Vec<Rule> {
     ]
 }
 
-/// Records the selected node for the flow, in place of any other. The element is added with its map's timeout and then
-/// shortened, because `nft` cannot restore an element that a later refresh has extended beyond its own timeout.
+/// Records the selected node for the flow, in place of any other.
+///
+/// An element keeps the timeout that it was added with, and a refresh changes only its remaining time. `nft` cannot
+/// restore a saved element whose remaining time exceeds its timeout. So the element is added with the map's long
+/// default, and then shortened.
 fn record_selected(map: Set, timeout: Duration) -> Rule {
     vec![Remove(map), Add(map), RefreshFor(map, timeout)]
 }
 
+/// Adds a UDP flow to `Sessions` with a short lifetime, unless it is already there.
 fn begin_session() -> Rule {
     vec![
         NotIn(Sessions),

@@ -1,7 +1,7 @@
-//! Decides which peers to report as missing.
+//! Decides which peers this speaker lists as missing in its NodeState object.
 //!
-//! Every node reports every peer, so following each departure would cost two writes per node for every restarted or
-//! flapping speaker.
+//! If a peer were listed at once, each restart of a speaker would make every other node write its NodeState twice. A
+//! peer is therefore listed only after a grace period.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -56,8 +56,8 @@ impl Decider<'_> {
         }
         match self.grant_external(requirements) {
             Ok(granted) => Ok(granted),
-            // The external IP is unavailable. A Service whose condition is still True has just lost its address,
-            // so it takes any other address rather than none.
+            // The external IP is unavailable. If the `AddressAssigned` condition is still True, the Service had an
+            // address until now. Give it any other address rather than none.
             Err(_) if self.service.status.says_assigned() => Ok(None),
             Err(Denied { refusal, needs }) => Err(Denied {
                 refusal: messages::from_external_ips(refusal),
@@ -70,8 +70,8 @@ impl Decider<'_> {
     fn wait_after_service_restore(&self, requirements: &Requirements) -> Option<PoolWait> {
         let (address, pool) = self.before_restore()?;
         let is_missing = !self.pools.contains(pool) && self.table.layout().pool_of(address).is_none();
-        // A Service that requests a pool cannot end up in a wrong one. A Service whose condition is True was not
-        // just restored, because backups omit the status. Neither has to wait.
+        // The wait keeps a Service out of a wrong pool, so a Service that requests its pool need not wait. A True
+        // `AddressAssigned` condition shows that the Service was not just restored, because backups omit the status.
         if !is_missing || requirements.pool.is_some() || self.service.status.says_assigned() {
             return None;
         }
@@ -111,8 +111,8 @@ impl Decider<'_> {
 
     /// An address of a restored Service and its pool, from a restored claim or the Service's annotations.
     ///
-    /// The `allocated-from-pool` annotation identifies a restored Service, because the controller removes that
-    /// annotation from a Service that loses its address.
+    /// When the controller takes an address away, it also removes the `allocated-from-pool` annotation. A backup keeps
+    /// annotations but omits the status. A Service with the annotation and no address was therefore restored.
     fn before_restore(&self) -> Option<(IpAddr, &PoolName)> {
         if let Some(address) = self.restored_claim_address {
             let pool = self.table.get(address)?.source_pool()?;
@@ -132,8 +132,10 @@ impl Decider<'_> {
         Some((address, pool))
     }
 
-    /// The recorded addresses, if they are available and satisfy the Service. Also stores in `record_needs` what
-    /// to wait for if the Service is refused.
+    /// The recorded addresses, if they are available and satisfy the Service.
+    ///
+    /// A pending Service is retried when one of its *needs*, such as an address, becomes available. This stores the
+    /// record's needs in `record_needs`, in case the Service ends up pending.
     fn grant_recorded(&mut self, requirements: &Requirements) -> Option<Granted> {
         // The entitlements are the addresses that the Service has a prior right to and may take now.
         let entitlements = self.entitlements.iter();

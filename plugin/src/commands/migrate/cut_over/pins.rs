@@ -1,5 +1,7 @@
-//! Pins each address to the node on which MetalLB announces it, so that its connections survive the cut-over. A pin
-//! is the claim's `ferrolb.io/move-to` annotation, and is removed once the address has an owner.
+//! Pins each address to the node on which MetalLB announces it, so that its connections survive the cut-over. A pin is
+//! the claim's `ferrolb.io/move-to` annotation, and is removed once the address has an owner.
+//!
+//! kube-proxy keeps each connection's NAT state on the announcing node, so a change of node would break it.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
