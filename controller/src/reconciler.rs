@@ -1,9 +1,9 @@
 //! The task that drives the allocator: feeds it watch events, executes its API calls and returns the
 //! outcomes.
 //!
-//! A standby only keeps its cache warm. Each leadership term starts a new allocator from the cache. Losing
-//! the Lease drops the allocator and its in-flight calls, which is safe because all durable state is in API
-//! objects.
+//! A follower, a replica without the Lease, only keeps its cache warm. Each leadership term starts a new allocator
+//! from the cache. Losing the Lease drops the allocator and its in-flight calls, which is safe because all durable
+//! state is in API objects.
 //!
 //! The allocator makes the decisions, without I/O. For example, a new Service arrives from its watch, and `absorb`
 //! passes it to the cache and the allocator. `start_calls` gets the call `CreateClaim` from the allocator and spawns
@@ -110,7 +110,7 @@ struct Worker {
     control_plane: ControlPlaneVips,
     /// The addresses that belong to a Node. A pool may consist of them.
     own_addresses: OwnAddresses,
-    /// `None` while this replica is a standby.
+    /// `None` while this replica is a follower.
     leader: Option<Leader>,
     executor: Executor,
     events: EventQueue,
@@ -220,7 +220,7 @@ impl<I> Reconciler<I> {
                     // The admin client may have disconnected.
                     let _ = request.send(worker.state());
                 }
-                // The wait for an optional list may have timed out.
+                // The wait for the BGPPeers or the control plane pods may have timed out.
                 () = tokio::time::sleep(max_sleep) => worker.start_allocating_if_listed(),
             }
         }
@@ -229,7 +229,7 @@ impl<I> Reconciler<I> {
 }
 
 impl Worker {
-    /// Starts a leadership term with a new allocator, or becomes a standby if `term` is `None`.
+    /// Starts a leadership term with a new allocator, or becomes a follower if `term` is `None`.
     fn set_term(&mut self, term: Option<Term>) {
         self.metrics.leading(term.is_some());
         // Clear the previous term's per-Service metrics.
@@ -324,9 +324,9 @@ impl Worker {
         if !self.cache.is_listed() {
             return;
         }
-        // Allocation also waits for the BGPPeers and the control plane pods, whose addresses it must avoid. Those
-        // lists may be forbidden, so each wait has a timeout, which the first poll starts. A standby polls too, so
-        // that it need not wait when it becomes the leader.
+        // Allocation also waits for the BGPPeers and the control plane pods, whose addresses it must avoid. RBAC may
+        // forbid listing them, so each wait has a timeout, which the first poll starts. A follower polls too, so that
+        // it need not wait when it becomes the leader.
         let time = now().time;
         let are_peers_listed = self.cache.bgp.poll_listed(time);
         let are_pods_listed = self.control_plane.poll_listed(time);
@@ -354,7 +354,7 @@ impl Worker {
         let now = now();
         let until_refresh = self.refresh_gauges(now.time.since_origin());
         if self.cache.is_listed() {
-            // Work out which addresses belong to a Node. A standby does so too, but only the leader writes them.
+            // Work out which addresses belong to a Node. A follower does so too, but only the leader writes them.
             self.own_addresses.poll(&self.cache, now.time);
         }
         let Some(leader) = &mut self.leader else {

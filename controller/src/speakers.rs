@@ -89,8 +89,8 @@ impl Speakers {
         let (sender, mut changes) = mpsc::channel(8);
         let kind = ApiResource::erase::<DaemonSet>(&());
         let daemon_sets = Api::namespaced_with(self.client.clone(), &self.namespace, &kind);
-        // The guard belongs to a `Readiness` that nothing reads, so the watch cannot make the controller unready. A
-        // controller outside a cluster has no such DaemonSet.
+        // A watch normally keeps `/readyz` failing until its first list. This one is optional, because a controller
+        // outside a cluster has no such DaemonSet. Its guard therefore comes from a `Readiness` that nothing reads.
         let guard = Readiness::new().guard("list of DaemonSets");
         let watch = Watch::new(daemon_sets, guard, &self.metrics).labels(SPEAKER_LABELS);
         let mut leadership = self.leadership.clone();

@@ -77,8 +77,8 @@ use swim::Swim;
 /// The maximum size of an ownership message: a datagram minus the envelope, packet kind and length.
 pub const MAX_MESSAGE: usize = MAX_DATAGRAM - OVERHEAD - 3;
 
-/// How long a SWIM timer may be delayed to share a wake-up with a heartbeat timer. A delay of 20 ms would count as a
-/// stall of this process (see `clock.rs`).
+/// How long a SWIM timer may be delayed to share a wake-up with a heartbeat timer. It must stay below 20 ms, because
+/// `clock.rs` takes a timer that late for a stall of this process.
 const TIMER_SLACK: Duration = Duration::from_millis(10);
 
 /// To save CPU, a small and stable group suspends SWIM's probes while every member has been heard within this time.

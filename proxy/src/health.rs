@@ -13,8 +13,14 @@
 //! | [`firewall`], [`default_route`] | Would kube-proxy on this node fail those clients too? |
 //! | [`standing`] | Should this node get new flows? |
 //!
-//! The detectors only report. The `datapath` module chooses each Service's *step* from their results: direct,
-//! masquerade or kube-proxy. A *trial* is a set of probes that imitate clients.
+//! The detectors change no rules. The `datapath` module chooses each Service's *step* from their results: direct,
+//! masquerade or kube-proxy.
+//!
+//! Three kinds of probe appear here:
+//!
+//! - A *liveness probe* asks whether a peer and its nftables rules are there. Another thread sends these.
+//! - A *path probe* imitates a steered packet. It goes to a peer, whose rules send it back.
+//! - A *trial* is a set of probes that imitate a client on its way to a pod on this node.
 //!
 //! # Example
 //!
@@ -22,8 +28,8 @@
 //! trial with its client's address. The next tick reads the results: the direct probe was dropped, and the masqueraded
 //! one was answered. After four such trials, `tick` reports a change, and the datapath masquerades that client.
 //!
-//! A *path probe* goes to a peer and back. An *obstacle* is a firewall or route that blocks clients, and a *finding*
-//! describes the obstacle of one Service.
+//! A firewall or route that blocks clients like this is an *obstacle*. A *finding* describes the obstacle of one
+//! Service.
 
 pub(crate) mod clients;
 pub(crate) mod default_route;
@@ -59,8 +65,8 @@ use crate::steering::{Host, Protocol, ServicePort, Standing};
 /// The interval between rounds of path probes and trials, and of all other periodic work.
 pub(crate) const TICK: Duration = Duration::from_millis(250);
 
-/// The most Service ports that path probes try, one per round. A firewall may admit only some ports, so all must get
-/// their turn before enough rounds have failed (`confirmations`) to declare the path blocked.
+/// The most Service ports that path probes try. Each round tries one port, and a path counts as blocked after 16
+/// failed rounds (`confirmations`). A firewall may admit only some ports, so every port must be tried before then.
 const MAX_PROBED_PORTS: usize = Scope::Path.confirmations() as usize * 3 / 4;
 
 /// What is known about this node and its peers at one moment.
@@ -113,10 +119,10 @@ impl Health {
         &self.clients
     }
 
-    /// Why this node's kube-proxy fails the clients that have fallen back to it, if a peer's kube-proxy would serve
-    /// them. The node then gives up its VIPs.
+    /// Why falling back to kube-proxy does not help on this node; `None` if it does. The firewall or route that
+    /// blocks steered clients may block them with kube-proxy too. The node should then give its VIPs to a peer.
     ///
-    /// `doubts_default_route` says that stalled handshakes suggest that replies by the default route get lost.
+    /// `doubts_default_route` is true while replies that follow this node's default route may be getting lost.
     pub(crate) fn fallback_fault(&self, doubts_default_route: bool) -> Option<&'static str> {
         if self.firewall.drops_clients() {
             return Some("the node's firewall does not forward the clients' packets");
@@ -145,7 +151,9 @@ impl Health {
         fault: Option<RoutingFault>,
         backend: &mut impl Backend,
     ) -> bool {
-        // Failing watches count only if the API server is up: it rejects this proxy, or a peer's watches work.
+        // This proxy is behind if it misses changes that its peers see. In an API server outage, all are equally
+        // outdated. Failing watches therefore count only if the server is up: it rejects this proxy, or a peer's
+        // watches work.
         let is_behind = !cluster.watches_work() && (cluster.is_locked_out() || backend.hears_current_proxy());
         self.standing.update(now, is_behind, fault)
     }
@@ -170,7 +178,7 @@ impl Health {
         self.clients.take_stale(now)
     }
 
-    /// Forgets that this node's own link was seen to work.
+    /// Discards the evidence that this node's own link works. The datapath calls this when it becomes unavailable.
     pub(crate) const fn reset_link(&mut self) {
         self.link.reset();
     }
@@ -194,8 +202,8 @@ impl Health {
         backend: &mut impl Backend,
         takes_sample: bool,
     ) -> bool {
-        // Strays are segments of unknown connections that arrive while no peer answers. They show that this node's
-        // own link works.
+        // If all peers are silent, either they are dead or this node's link has failed. *Strays*, incoming TCP
+        // segments of unknown connections, show that the link works.
         let mut has_changed = self.link.tick(now, || backend.has_strays());
         let Some(results) = self.read_results(backend) else {
             return has_changed;
@@ -348,7 +356,8 @@ impl Environment<'_> {
             }
             let target = Target {
                 is_alive: *state == PeerState::Answering || state.steers_new_flows(),
-                // A peer without rules answers probes with resets, so its probes carry this node's real address.
+                // Path probes normally have a dummy source address. A peer without rules answers them with resets, so
+                // probes to it use this node's real address. They can still reveal an output filter on this node.
                 own_source: is_absent.then_some(self.host.address),
                 is_dead: matches!(state, PeerState::Down | PeerState::Unreachable),
             };
@@ -365,9 +374,10 @@ impl Environment<'_> {
 
 /// Limits the state of a peer whose path has no probe result yet, so that a blocked path gets no traffic.
 ///
-/// Such a peer counts as `Answering`: it gets no packets, but its flows are not reset. If both ends have open paths to
-/// other nodes, the path `is_likely_open`. The peer then counts as `Joining`, and gets new flows if no `Up` node has a
-/// pod. That matters when a Service's only pod moves to a node that had none.
+/// Such a peer normally counts as `Answering`: it gets no packets, but its flows are not reset.
+///
+/// If both nodes have working paths to other nodes, this path `is_likely_open`. The peer then counts as `Joining`: it
+/// gets new flows if no `Up` node has a pod. That matters when a Service's only pod moves to a node that had none.
 fn state_on_untested_path(liveness: PeerState, is_likely_open: bool) -> PeerState {
     if !liveness.steers_new_flows() {
         return liveness;

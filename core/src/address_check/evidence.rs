@@ -76,8 +76,10 @@ pub(super) fn judge(probes: &ProbeSet, batch: &Batch) -> Evidence {
     Evidence::Lossy
 }
 
-/// Whether retransmissions may hide an unreachable pod. If this node drops a SYN, as for lack of a route, it selects a
-/// pod again for the retransmission, so the connection succeeds in the end. One retransmitted connection is tolerated.
+/// Whether retransmissions may hide an unreachable pod.
+///
+/// Suppose that this node has no route to one of two pods, and drops the SYNs for it. Each retransmitted SYN selects
+/// a pod anew, so the connections succeed in the end. A single retransmitted connection is tolerated.
 fn has_suspicious_retries(probes: &ProbeSet, batch: &Batch) -> bool {
     probes.has_several_pods
         && batch

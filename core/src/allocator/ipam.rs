@@ -100,7 +100,8 @@ pub(crate) struct Ipam {
     undecided: DecisionQueue,
     /// The Services whose last decision left them waiting for an address.
     pending: PendingServices,
-    /// Pools and namespaces whose quota usage changed, so that refusal messages may be out of date.
+    /// The pools and namespaces whose quota usage changed. The Services that were refused for these quotas may need a
+    /// new message.
     changed_quotas: BTreeSet<(PoolName, Arc<str>)>,
     changes: Vec<Change>,
     decision_count: u64,
@@ -113,10 +114,11 @@ pub(crate) enum Change {
     Service(ServiceKey),
     /// The Service has a different decision.
     Decision(ServiceKey),
-    /// The Service's decision expires, because it waits for a pool to be restored.
+    /// The Service was restored from a backup before its pool, and waits for that pool. The wait has a deadline, so
+    /// the caller must schedule `expire_pool_wait`.
     AwaitsPool(ServiceKey),
-    /// The Service's edit conflicts with the other holders of its address. Its decision expires at this time,
-    /// unless those holders are edited to match.
+    /// The Service shares an address, and an edit has made its terms conflict with those of the other holders. It
+    /// keeps the address until this time, so that the user can edit the others to match.
     AwaitsSharers(ServiceKey, Time),
     /// A Service that is associated with the address changed.
     Address(IpAddr),
@@ -174,9 +176,11 @@ impl Ipam {
         self.is_synced = true;
         self.is_layout_stale = true;
         let mut missing = BTreeMap::new();
-        // A missing pool gets a grace period, during which its addresses stay allocated. Two kinds of claim start
-        // no such period. One is an unused reservation. The other was restored from a backup, and its address is in
-        // no Service's status yet: a grace period would publish that address although its pool is missing.
+        // A claim may name a pool that does not exist. That pool gets a grace period, during which Services keep its
+        // addresses. Two kinds of claim start no grace period:
+        // - A reservation that no Service uses.
+        // - A claim from a backup whose address is in no Service's status yet. During a grace period, the controller
+        //   would write that address to the status, although its pool is missing.
         let is_unpublished_restore =
             |address| self.restored.contains(address) && !self.table.in_status().contains(address);
         let allocated = self
@@ -300,8 +304,8 @@ impl Ipam {
         }
         if before != after {
             self.index_status(&key, &before, &after);
-            // A Service keeps an address while its status lists it, even if the claim names another Service. These
-            // addresses have left the status, so drop the holders that their claims have displaced.
+            // Suppose that another client edits a claim to name Service B instead of A. While only A's status has the
+            // address, A remains the holder. Once the address leaves that status, the claim wins and A is dropped.
             for address in before.addresses.difference(&after.addresses) {
                 self.drop_displaced(*address);
             }
@@ -354,7 +358,7 @@ impl Ipam {
         }
     }
 
-    /// Keeps an address from becoming free while it is uncertain whether its claim exists.
+    /// Keeps an address from becoming free while its claim may or may not exist, as after a creation that timed out.
     pub(super) fn pin(&mut self, address: IpAddr) {
         self.table.set_pinned(address, true);
     }
@@ -401,7 +405,7 @@ impl Ipam {
             let keys = self.table.in_status().services_with(*address);
             self.changes.extend(keys.cloned().map(Change::Service));
         }
-        // Changed addresses may allow one of the joint changes below, so schedule both checks again.
+        // The changed addresses may unblock `accept_agreed_terms` or `start_swaps` below, so both must look again.
         self.sharing_grace.observe(&dirty.addresses);
         if !dirty.addresses.is_empty() {
             self.swaps.invalidate();
@@ -427,7 +431,8 @@ impl Ipam {
         if self.changed_quotas.is_empty() {
             return false;
         }
-        // Refusals are refreshed last, so that they describe the final state.
+        // Update the messages of the Services that are over quota. This comes last, so that they show the final
+        // usage.
         for (pool, namespace) in std::mem::take(&mut self.changed_quotas) {
             self.refresh_quota_refusals(&pool, &namespace);
         }
@@ -454,8 +459,10 @@ impl Ipam {
             now: now.wall,
         };
         let (decision, needs) = decide(&mut self.table, inputs, entry);
-        // `needs` is what the Service still waits for. If it no longer waits for a pool, for example, it may have
-        // left a free address there untaken, so the next Service that waits for that pool is requeued.
+        // `needs` is what the Service still waits for, and `dropped_needs` what it has stopped waiting for.
+        //
+        // A freed address requeues only the oldest Service that waits for its pool. That Service may take an address
+        // from another pool instead. The freed one is then still available, so requeue the next Service in line.
         let dropped_needs = self.pending.insert(&key, entry.service.created, needs);
         for need in dropped_needs {
             self.requeue_next(&need);

@@ -1,7 +1,8 @@
 //! The members that are up, and the mapping from sender IDs to node names.
 //!
-//! Turns the identity changes of foca, the SWIM library, into `Up` and `Down` events. A renewal, by which a member
-//! rejoins after it was wrongly declared down, causes no event of its own.
+//! Converts the identity changes of foca, the SWIM library, into `Up` and `Down` events. A member that was wrongly
+//! declared down rejoins under a new foca identity, called a *renewal*. Its node and boot ID stay the same, so the
+//! renewal itself causes no event.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

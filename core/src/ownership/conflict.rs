@@ -52,7 +52,7 @@ pub(crate) struct Conflicts {
 pub(crate) struct Context<'a> {
     pub(crate) now: Time,
     pub(crate) vip: IpAddr,
-    /// The number of VIPs, which determines how often each is checked.
+    /// The number of VIPs. With more of them, each is checked less often, so a conflicting host is remembered longer.
     pub(crate) known_vips: usize,
     pub(crate) cluster: &'a ClusterState,
     pub(crate) peers: &'a Peers,
@@ -113,7 +113,7 @@ impl Conflicts {
             .filter(|links| !links.is_empty())
     }
 
-    /// Whether [`Self::review`] has anything to do.
+    /// Whether a split brain or a defense is in progress, so that [`Self::review`] must be called.
     pub(crate) fn is_contested(&self) -> bool {
         self.split_brain.get().is_some() || self.defense.get().is_some()
     }
@@ -141,7 +141,8 @@ impl Conflicts {
         }
     }
 
-    /// Handles a peer's report that this node did not answer for the VIP.
+    /// Handles a peer that sent an ARP or NDP request for the VIP as a test, and did not get this node's reply.
+    /// Defends the VIP if a host outside the cluster replied, and otherwise announces it again.
     pub(crate) fn note_failed_check(
         &mut self,
         context: &mut Context<'_>,
@@ -153,8 +154,11 @@ impl Conflicts {
         }
     }
 
-    /// Ends a round of probes on a link. Returns the node to which this link was yielded, if any. On a yielded link, a
-    /// round ends only when that node has stopped replying.
+    /// Handles the end of a *round*, a series of ARP or NDP probes for the VIP on one link. There are two cases:
+    ///
+    /// - The VIP is new. The round's result counts toward the initial probe.
+    /// - The link was yielded. The round ends only when the winner has stopped replying. Returns that node, so that
+    ///   this one can `resume`.
     pub(crate) fn end_round(
         &mut self,
         vip: IpAddr,
@@ -188,7 +192,8 @@ impl Conflicts {
             .update(|split_brain| split_brain.resume(link, silent))
     }
 
-    /// Acts on the deadlines that have passed, and on gossip that has returned.
+    /// Acts on the deadlines that have passed. Also notices when a competing node's gossip arrives again, which ends
+    /// the split brain, because the election can then choose one owner.
     pub(crate) fn review(&mut self, context: &mut Context<'_>) -> Vec<Reaction> {
         let mut reactions = Vec::new();
         for reaction in self.split_brain.update(|split_brain| split_brain.review(context)) {

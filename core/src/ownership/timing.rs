@@ -26,14 +26,15 @@ pub struct Timing {
     pub slot: Duration,
     /// Added to `slot` for each unowned VIP, because a candidate that takes thousands reports them late.
     pub slot_per_orphan: Duration,
-    /// How long an owner waits for the target of an offer. A requested node, or one with a better pod, gets longer.
+    /// How long an owner waits for a peer to accept an offer. It waits longer for a node that the user has requested,
+    /// or that is preferred for its pod.
     pub offer: Duration,
-    /// How long a message keeps a peer live that membership does not list as up: more than two digest intervals. It
-    /// never delays a failure that membership detects.
+    /// How long a peer counts as live after its last message, if the membership protocol does not list it as up. This
+    /// exceeds two digest intervals. A failure that membership detects takes effect without this wait.
     pub heard: Duration,
     /// The maximum wait for live peers' state at startup or before a takeover.
     pub sync: Duration,
-    /// How long a cold start waits for the speakers of Ready nodes.
+    /// How long a speaker waits for those of the other Ready Nodes when all start together.
     pub cold_start: Duration,
     /// The maximum startup wait while the owners' gossip cannot be decrypted, as with a wrong key.
     pub estranged: Duration,
@@ -41,39 +42,44 @@ pub struct Timing {
     pub hold_down: Duration,
     /// How long a move of a VIP counts as recent. Recent moves delay optional ones, which damps flapping.
     pub restless: Duration,
-    /// The minimum interval between epoch increases.
+    /// The minimum interval at which an owner raises its epoch to beat a higher one. It doubles with repeated raises.
     pub raise: Duration,
-    /// How long an owner without peers waits before it raises its epoch above that of another Ready Node in the claim's
-    /// status. That Node may be its working successor. If it is dead, Kubernetes marks it NotReady within this time.
+    /// How long an owner that hears no peer defers to another Ready Node in the claim's status.
+    ///
+    /// For example, n1 is alone, and the status names n2 at a higher epoch. n2 may be serving the VIP, so n1 does not
+    /// raise its epoch yet. If n2 is dead, Kubernetes marks it NotReady within this time.
     pub cut_off: Duration,
     /// The minimum interval between defenses against another host: `DEFEND_INTERVAL` of RFC 5227.
     pub defense: Duration,
-    /// The interval between reports of the VIPs that clients have resolved. A conflicting host is forgotten after it has
-    /// been quiet for at least 30 of these intervals.
+    /// How often a speaker tells its peers which VIPs clients have resolved by ARP or NDP. It also sets how long a
+    /// conflicting host is remembered: for at least 30 of these intervals after its last packet.
     pub check: Duration,
     /// How long a VIP is unowned before a dead owner is cleared from its claim's status.
     pub abandon: Duration,
-    /// How long an owner that gossip does not reach counts as alive after it has restored its name in a claim's status.
+    /// How long to leave an owner in a claim's status after it has written its name back.
+    ///
+    /// For example, n2 gets no gossip from n1, and clears n1 from the status. n1 restores its name, which proves that
+    /// it is alive. n2 then does not clear it again for this long.
     pub defended: Duration,
     /// The maximum time for handovers at exit.
     pub drain: Duration,
     /// How long a deleted pool's advertisements stay in effect.
     pub linger: Duration,
-    /// How long the proxy of a node may take to forward to an endpoint that has become ready.
+    /// How long a service proxy, such as kube-proxy, may take to start using an endpoint that has become ready.
     pub proxy: Duration,
-    /// How long the highest epoch of a VIP is kept beyond its claim.
+    /// How long a VIP's highest epoch is remembered after its claim was deleted.
     pub memory: Duration,
     /// The interval at which expired state is dropped.
     pub purge: Duration,
 }
 
 impl Timing {
-    /// How long a move counts as recent. This is a clearer name for the released field `restless`.
+    /// How long a move counts as recent. The field keeps its name because it is public API.
     pub(super) const fn move_memory(&self) -> Duration {
         self.restless
     }
 
-    /// The longest startup wait while gossip cannot be decrypted. This is a clearer name for the released field `estranged`.
+    /// The longest startup wait while gossip cannot be decrypted. The field keeps its name because it is public API.
     pub(super) const fn unreadable_gossip_wait(&self) -> Duration {
         self.estranged
     }

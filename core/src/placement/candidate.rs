@@ -45,7 +45,8 @@ impl<'a, L: Fn(&NodeName) -> bool> EligibilityRules<'a, L> {
         }
     }
 
-    /// Sets the speakers that can stand in for an excluded or drained node, each with whether its node is healthy.
+    /// Sets the speakers that can stand in for an excluded or drained node. Such a node is eligible only if none of
+    /// them could serve the VIP. Each value says whether that speaker's node is healthy.
     pub(crate) fn with_substitutes(self, speakers: &'a BTreeMap<NodeName, bool>) -> Self {
         Self {
             substitutes: Some(speakers),
@@ -210,7 +211,8 @@ impl<'a, L: Fn(&NodeName) -> bool> EligibilityRules<'a, L> {
         links: Links<'_>,
     ) -> Result<SmallSet<IfIndex>, Withheld> {
         let info = self.cluster.nodes.get(node).ok_or(Withheld::NodeUnknown)?;
-        // A floating BGP next hop needs an interface on its own subnet. Other addresses can use any interface.
+        // Speakers also elect owners for floating BGP next hops. A router resolves a next hop only on that address's
+        // own subnet, so the interface must be there. Other addresses can use any interface.
         let is_usable = |index: &IfIndex| {
             let mut usable = links.usable.iter();
             !claim.needs_subnet()

@@ -1,13 +1,15 @@
-//! Keeps the three components that follow each peer's arrivals, restarts and failures in step.
+//! Passes each peer's arrivals, restarts and failures to three components:
 //!
-//! [`Grace`] finds out whether a peer has left or failed, and whether its kernel still answers.
-//! [`RouteMetric`] makes routers avoid a failed peer's BGP routes.
-//! [`Advisories`] exchanges what both need to know in advance: each speaker's grace periods and BGP state.
+//! - [`Grace`] finds out whether a peer has left or failed, and whether its kernel still answers.
+//! - [`RouteMetric`] chooses this node's BGP metric (MED). A router keeps a failed peer's routes until a timer
+//!   expires, so the survivors lower their MED to make it prefer theirs.
+//! - [`Advisories`] exchanges *advisories*, messages with a speaker's grace periods and BGP state. A silent peer
+//!   cannot be asked for these, so every speaker sends them in advance.
 //!
 //! A *grace period* is how long peers wait for a silent speaker before they take its VIPs. A *boot* is one run of a speaker.
 //!
-//! For example, n1 sends this node an *advisory*, a message with its periods for `Grace` and its BGP metric (MED) for
-//! `RouteMetric`. When n1 later times out, `Grace` classifies the loss, and `RouteMetric` undercuts n1's metric.
+//! For example, n1's advisory says that its MED is 100. Later n1 loses power. `Grace` finds that it has failed rather
+//! than left, and `RouteMetric` lowers this node's MED to 99.
 
 use std::time::Duration;
 
@@ -53,7 +55,8 @@ impl PeerMonitor {
 
     pub(super) fn handle_up(&mut self, now: Time, node: &NodeName, boot: Boot) {
         self.note_contact(node, boot);
-        // If the peer's whole node was frozen, tell it so, because its own clock may not show that.
+        // If the peer's whole node was frozen, as for a VM snapshot, its own clock may not show that. Tell the peer,
+        // so that it asks to be waited for next time.
         let paused_at = self.grace.handle_up(now, node);
         self.advisories.handle_up(now, node, paused_at);
         self.route_metric.handle_up(node);
@@ -95,7 +98,8 @@ impl PeerMonitor {
         }
     }
 
-    /// Sends the advisories that are due, and notes which peers run a release that is too old to acknowledge them.
+    /// Sends the advisories that are due. Also tells `RouteMetric` which peers run a FerroLB version without
+    /// advisories.
     pub(super) fn send_advisories(&mut self, now: Time, membership: &mut Membership) {
         self.advisories
             .publish(now, self.grace.periods(), self.route_metric.report());

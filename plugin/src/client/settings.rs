@@ -17,7 +17,7 @@ pub(super) struct Settings {
     pub(super) cluster_name: Option<String>,
     pub(super) user: User,
     pub(super) namespace: String,
-    /// Whether to use the proxy only if a direct connection fails.
+    /// Whether to try a direct connection to the API server before an HTTP proxy.
     pub(super) prefers_direct: bool,
 }
 

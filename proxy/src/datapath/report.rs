@@ -95,7 +95,8 @@ fn describe(decisions: &Decisions) -> (BTreeMap<String, Fallback>, FamilyDetails
         let name = || decision.service.clone();
         let fallback = match &decision.handling {
             Handling::Unsteerable(fallback) => Some(fallback.clone()),
-            // `Fallback` cannot gain variants, so the nearest ones stand in for the cause in the details.
+            // Older controllers reject unknown `Fallback` variants. Write the nearest existing one as a placeholder;
+            // the details have the real cause.
             Handling::Lowered(lowered) if lowered.step == Step::KubeProxy => match &lowered.node {
                 Some(node) => Some(Fallback::ProxyUnreachable(node.clone())),
                 None => Some(Fallback::Disabled),

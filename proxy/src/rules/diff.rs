@@ -102,7 +102,8 @@ pub(crate) fn recreate(role: Role, new: &Ruleset) -> Vec<Command<'_>> {
     commands
 }
 
-/// Restarts the timeouts of the permits, the set elements without which the rules stop steering.
+/// Restarts the timeouts of the permits. The rules steer only while these expiring set elements exist, so that
+/// steering survives a restart of the proxy, but not an uninstall.
 pub(crate) fn renew(ruleset: &Ruleset) -> Vec<Command<'_>> {
     let renew = |set| {
         [

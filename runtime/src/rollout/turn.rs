@@ -1,11 +1,11 @@
 //! Decides when a new pod may replace the old one on its node.
 //!
 //! During a DaemonSet's rollout with `maxSurge`, a node has an old pod that holds the host ports and a new pod that
-//! waits for them. The new pod's *turn* comes when the pods on the other nodes serve, so that a broken version stops
+//! waits for them. The new pod proceeds only while the pods on the other nodes serve, so that a broken version stops
 //! at the first node.
 //!
 //! For example, the new pod on n2 waits while n1's old pod terminates (`TakingOver`), and while n1's new pod is not
-//! ready (`Unavailable`). Its turn comes 9 s after the last such obstacle.
+//! ready (`Unavailable`). It proceeds 9 s after the last such obstacle.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

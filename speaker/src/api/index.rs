@@ -1,12 +1,13 @@
 //! Caches claims, pools, Nodes and EndpointSlices, and builds `ClusterState` from them.
 //!
-//! A *view* is the part of an object that is cached. A claim's *holders* are the Services that it is allocated to.
+//! Each `ClusterState` is a *snapshot*, and replaces the election's previous one. A *view* is the part of an object
+//! that is cached. A claim's *holders* are the Services that it is allocated to.
 //!
-//! A claim with traffic policy Local needs endpoints for its election. Until the EndpointSlices are listed, such a
-//! claim is left out of the state if it is new, so that it blocks no other claim. If it was in the last snapshot,
-//! it stays in without endpoints, which does not move its VIP.
+//! With policy Local, the owner must be a node with a pod, so the election needs the EndpointSlices. Snapshots do not
+//! wait for that list, because that would delay all other VIPs too. Until it arrives:
 //!
-//! Each `ClusterState` that is built is a *snapshot*, and replaces the election's previous one.
+//! - A new claim with policy Local is left out.
+//! - One that was in the last snapshot stays in, without endpoints. Its VIP does not move.
 
 mod check_targets;
 mod pool_edits;
@@ -197,7 +198,7 @@ impl ApiIndex {
         }
     }
 
-    /// The Services with a claim whose pods are all unready. Empty while the cache may be outdated.
+    /// The Services that hold a claim and have only unready pods. Empty while the cache may be outdated.
     pub(crate) fn unready_services(&self) -> BTreeSet<ServiceKey> {
         let unready = slices::unready_services(self.slices.iter().map(|(_, slice)| slice), |node| {
             self.nodes
@@ -240,7 +241,8 @@ impl ApiIndex {
             })
             .cloned()
             .collect();
-        // In a pool of node addresses, the node's kernel is expected to answer, and that is no conflict.
+        // A pool may consist of the Nodes' own addresses. The Node's kernel answers ARP and NDP for such a VIP, which
+        // must not count as a conflict.
         for address in self.current_node_addresses() {
             if let Some(claim) = claims.get_mut(&address)
                 && self.is_node_pool(&claim.pool, Family::of(address))
@@ -248,8 +250,8 @@ impl ApiIndex {
                 Arc::make_mut(claim).detects_conflicts = false;
             }
         }
-        // A pool's status also remembers the addresses that Nodes used to have. Mark the claims of all recorded
-        // addresses, so that only a Node that has the address may announce it.
+        // If a Node loses its address, DHCP may give it to another host, so no other node may take it over. The
+        // pool's status lists all current and former Node addresses. Restrict each to a Node that has it now.
         for address in self.pools.iter().flat_map(|(_, pool)| &pool.node_addresses) {
             claims
                 .entry(*address)
@@ -295,7 +297,8 @@ impl ApiIndex {
             .pools
             .iter()
             .map(|(key, pool)| (key.name.as_str(), &pool.layer2));
-        // Keep announcing the VIPs whose pool was edited, until the controller has updated their claims.
+        // A claim refers to its pool's `layer2` entries by name, so renaming an entry would withdraw the VIP. Keep
+        // using the old entries until the controller has updated the claim.
         self.pool_edits.bridge(&mut state, &pools.collect());
         state
     }
@@ -365,8 +368,8 @@ impl ApiIndex {
             .collect()
     }
 
-    /// The addresses of the claims that match `is_wanted`. Only claims with a holder or a conflict have `info`, and
-    /// count. Node addresses are omitted, because the kernel is expected to answer for those.
+    /// The VIPs whose claims match `is_wanted`, and have a holder or a conflict. Node addresses are omitted, because
+    /// the kernel is expected to answer for those.
     pub(crate) fn vips(&self, is_wanted: impl Fn(&ClaimInfo) -> bool) -> BTreeSet<IpAddr> {
         let vips = self.claims.iter().filter_map(|(_, view)| view.info.as_ref());
         let of_nodes: BTreeSet<_> = self.current_node_addresses().collect();

@@ -112,7 +112,7 @@ impl Observed {
 }
 
 impl Desired {
-    /// A report that no node can announce the address.
+    /// The desired status of an address that no node can announce.
     pub(crate) fn unannounced(diagnosis: Arc<Condition>) -> Self {
         Self {
             // `patch` ignores every other field when there is a diagnosis, so these are placeholders.
@@ -151,8 +151,9 @@ impl Desired {
             let subnet = owner.subnet.as_ref().map(ToString::to_string);
             status.insert("subnet".to_owned(), json!(subnet));
         }
-        // Every patch also removes the diagnosis, which it makes obsolete. A diagnosis alone causes no patch,
-        // because this speaker would then undo the controller's writes in a loop.
+        // This patch makes a stored diagnosis obsolete, so remove it. The early return above ignores the diagnosis on
+        // purpose. Otherwise the controller could write one, this speaker would remove it, and both would repeat that
+        // forever.
         if !is_same_conflict || observed.diagnosis.is_some() {
             let conflict = self
                 .conflict
@@ -195,8 +196,8 @@ impl Desired {
 
 /// Sets the `Announced` condition of a claim without an owner.
 ///
-/// In a gossip partition, one speaker on each side writes diagnoses. The later diagnosis wins, so that the two do
-/// not overwrite each other in turn.
+/// If gossip is partitioned, one speaker on each side writes a diagnosis, and the two may differ. The one with the
+/// later timestamp stays, so that the speakers do not keep overwriting each other.
 fn diagnosis_patch(diagnosis: &Condition, observed: &Observed) -> Option<Value> {
     let is_current = observed.diagnosis.as_ref().is_some_and(|stored| {
         stored.says_same(diagnosis) || (is_from_speaker(stored) && stored.since >= diagnosis.since)

@@ -159,7 +159,8 @@ impl<'a> Connection<'a> {
             if self.session.state() == State::Established {
                 self.detector.configure(&self.target.peer).await;
             }
-            // This generates the pending UPDATEs, so it precedes the report.
+            // `output` generates the pending UPDATEs. Call it first, so that the session's status counts their
+            // routes.
             let has_output = !self.session.output(now()).is_empty();
             self.report();
             // The socket may stay ready, and other sessions have timers too.
@@ -219,7 +220,8 @@ impl<'a> Connection<'a> {
             if !self.inputs.stopping.is_requested() {
                 return Some(Close::Deconfigured);
             }
-            // The speaker is stopping. Leave the router routes to use as a last resort during the restart.
+            // The speaker is stopping. Send the routes that the router should keep as a last resort during the
+            // restart.
             let plan = self.inputs.final_plan(&self.target.peer, self.local);
             self.session.set_routes(plan.routes.into());
             return Some(Close::Restart);

@@ -5,7 +5,8 @@
 //! a *pause* is a silence of this node that its peers report afterward.
 //!
 //! [`Ports`] has the channels to the other components. The *announcer* answers ARP and NDP for the VIPs in the
-//! speaker's *plan*. The *source* supplies the cluster state, and writes the *reports* to the claims' status.
+//! speaker's *plan*. The *source* is the task that supplies the cluster state, normally from the API server. The
+//! driver sends it *status reports*, which say what to write to the claims' status.
 //!
 //! For example, the timer fires because an owner's heartbeat is overdue. In that turn the speaker asks for the
 //! queued datagrams, takes the VIP, and outputs a new plan and gossip for its peers. The driver executes each
@@ -49,7 +50,8 @@ use crate::watchdog::StallDetector;
 /// Minimum time between claim status reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A report that took 5 ms to build delays the next one to 50 ms. Each covers all VIPs, which is slow with 10,000.
+/// The interval between status reports is at least this multiple of the time to build one, such as 50 ms for 5 ms.
+/// Building one visits all VIPs, which is slow with 10,000.
 const REPORT_BACKOFF_FACTOR: u32 = 10;
 
 /// Minimum time between repetitions of a warning. Any host that reaches the gossip port can trigger some of them.
@@ -87,11 +89,11 @@ pub(super) struct Driver<'a> {
     /// The kernel's neighbor table, for finding the Node that has a MAC address.
     neighbors: Neighbors,
     advertised: SocketAddr,
-    /// When the next report is due; `None` if nothing changed.
+    /// When the next status report is due; `None` if nothing changed.
     report_at: Option<Time>,
-    /// The earliest time for the next report.
+    /// The earliest time for the next status report.
     report_not_before: Time,
-    /// The election's change counter when a report was last scheduled.
+    /// The election's change counter when a status report was last scheduled.
     revision: Option<u64>,
     /// The last pause that the speaker knows of.
     last_pause: Option<Timestamp>,
@@ -112,7 +114,8 @@ impl<'a> Driver<'a> {
         let advertised = config.advertise;
         let mut speaker = Speaker::with_timing(config, ports.detection, ports.role.timing(), now());
         if ports.role == Role::ControlPlane {
-            // Without an API server, only the owner knows that a move was requested, so its peers must believe it.
+            // A speaker normally checks a requested move against its own cluster state. Control plane speakers share
+            // no API objects, so only the owner knows of the request, and its peers must take its word.
             speaker.trust_requested_moves();
         }
         // Enable the address check, in which speakers test each other's VIPs.
@@ -293,7 +296,10 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Syncs the BGP MED with the source of cluster state, which stores it across restarts. The lower value wins.
+    /// Syncs the BGP metric (MED) with the source, which stores it across restarts. The lower value wins.
+    ///
+    /// A router keeps a failed node's routes for a while, so the other speakers lower their MED to be preferred.
+    /// Those stale routes can outlast a restart of this speaker, so the lowered MED must too.
     fn exchange_route_metric(&mut self) {
         self.ports.route_metric.send_if_modified(|shared| {
             if let Some(metric) = *shared {
@@ -307,7 +313,9 @@ impl<'a> Driver<'a> {
         });
     }
 
-    /// Tells the speaker of a pause that an earlier boot or process recorded.
+    /// Tells the speaker of a pause that an earlier boot or process stored. A node that has paused, as for a VM
+    /// snapshot, asks its peers to wait longer before a takeover. That holds for 28 days, and so must survive
+    /// restarts.
     fn restore_pause(&mut self) {
         let stored = *self.ports.last_pause.borrow();
         if stored != self.last_pause
@@ -319,7 +327,7 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Passes a newly reported pause to the source of cluster state, which stores it.
+    /// If peers have just told this node that it paused, passes the time to the source, which stores it.
     fn store_pause(&mut self) {
         if let Some(age) = self.speaker.poll_pause() {
             tracing::info!(
@@ -349,7 +357,8 @@ impl<'a> Driver<'a> {
                     self.telemetry.announced(plan.announcements.len());
                     self.ports.plan.send_replace(plan);
                     yield_now().await;
-                    // The announcer has now seen the current plan, so it is safe to answer again after a stall.
+                    // A stall suspends the announcer, because peers may have taken this node's VIPs meanwhile. It now
+                    // has an up-to-date plan, so it may answer again.
                     if self.stalls.resume() {
                         tracing::info!(
                             event = "stall_recovered",
@@ -485,7 +494,7 @@ impl<'a> Driver<'a> {
             named_owners: self.inputs.named_owners(),
             wall: clock::timestamp(),
         });
-        // Report if this node is out of service, but still owns a VIP that no other node can serve.
+        // An excluded or drained node keeps the VIPs that no other node can serve. Make that visible to operators.
         self.telemetry.last_resort(self.speaker.ownership().last_resort());
         self.ports.state_file.note_change(began);
         self.report_at = None;

@@ -4,8 +4,10 @@
 //! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest epoch
 //! wins. A node's *load* is the number of VIPs that it owns.
 //!
-//! There is no vote. Every speaker ranks the candidates in the same way, and a candidate's position is its *slot*. The
-//! first takes the VIP at once, and each later one waits 50 ms more ([`Timing::slot`]) for its *turn*.
+//! There is no vote. Every speaker ranks the candidates in the same way, and a candidate's position is its *slot*.
+//! The first slot begins at once, and each later one 50 ms after the previous one ([`Timing::slot`]). A candidate
+//! takes the VIP if it is still an orphan when the candidate's slot begins. The type `Turn` holds this node's slot
+//! and its timing.
 //!
 //! For example, n1 fails while it owns a VIP at epoch 4, and the ranking is n3, n2. n3 takes the VIP at epoch 5, and its
 //! record cancels n2's takeover. If n3 has failed too, n2 takes the VIP after 50 ms.
@@ -38,16 +40,16 @@ use crate::time::Time;
 pub(crate) struct Takeovers {
     /// The orphans that need a ranking.
     unranked: BTreeSet<IpAddr>,
-    /// The orphans for which this node's turn has come.
+    /// The orphans that this node may take now, because its slot has begun.
     due: BTreeSet<IpAddr>,
     /// The candidates have changed, so every orphan must be ranked again.
     is_ranking_stale: bool,
-    /// VIPs that any speaker took recently, and when this node learned of it.
+    /// The VIPs that any speaker took recently, and when this node learned of it. See `batch_and_initial_load`.
     recent: BTreeMap<IpAddr, Time>,
 }
 
 impl Takeovers {
-    /// The orphans for which this node's turn has come.
+    /// The orphans that this node may take now, because its slot has begun.
     pub(crate) const fn due(&self) -> &BTreeSet<IpAddr> {
         &self.due
     }
@@ -73,7 +75,8 @@ impl Takeovers {
         self.recent.len()
     }
 
-    /// Queues an orphan for its turn or, if it has none, for ranking.
+    /// Schedules the takeover of an orphan for `turn_at`, the start of this node's slot. With `None`, queues the
+    /// orphan for ranking instead.
     pub(crate) fn enqueue(&mut self, now: Time, vip: IpAddr, turn_at: Option<Time>, timers: &mut Timers) {
         match turn_at {
             None => {
@@ -177,7 +180,7 @@ impl Takeovers {
         let Some(orphan) = vips.orphan(vip) else {
             return false;
         };
-        // Rank with the input at hand if this node already has a turn, or has waited for the maximum of 1 s.
+        // Only the first ranking waits for missing records or EndpointSlices, and for at most 1 s.
         let has_waited_enough = orphan.since + timing.sync <= now;
         if orphan.turn.is_some() || has_waited_enough {
             return true;
@@ -207,12 +210,13 @@ pub(crate) fn mark_orphan(
     vips.set_role(vip, Role::Orphan(Box::new(orphan)));
 }
 
-/// Whether another node may already have taken the VIP, although that successor's record has not arrived here.
+/// Whether the VIP may only seem to be an orphan. For example, n1 gives it up to n2, and this node hears from n1
+/// before n2's record arrives. A takeover at that moment would take the VIP from a working owner.
 pub(crate) fn may_lack_record(vip: IpAddr, vips: &Vips) -> bool {
     last_loss(vip, vips).is_some_and(|loss| loss.may_be_superseded)
 }
 
-/// Whether the record of a successor may still arrive.
+/// Whether the ranking must still wait for the record of a possible new owner (see `may_lack_record`).
 fn awaits_record(vip: IpAddr, orphan: &Orphan, vips: &Vips, peers: &Peers) -> bool {
     if !orphan.awaits_record {
         return false;
@@ -222,7 +226,8 @@ fn awaits_record(vip: IpAddr, orphan: &Orphan, vips: &Vips, peers: &Peers) -> bo
     if former_owner(vip, vips).is_none() {
         return true;
     }
-    // Each peer's digest has the latest version of its records, and so reveals a missing one.
+    // Peers regularly send a *digest*, a message with the current version of their records. A missing record shows up
+    // there, so wait for a fresh digest from every peer.
     !peers.all_sent_digest_after(orphan.since)
 }
 
@@ -234,7 +239,8 @@ fn awaits_endpoints(vip: IpAddr, vips: &Vips, candidates: Candidates<'_>) -> boo
     awaits_pod_list(vip, claim, vips, candidates) || awaits_first_slice(vip, claim, vips, candidates)
 }
 
-/// A speaker that is still listing the pods waits for them, except in a failover or to take its own VIP back.
+/// Whether to wait for this speaker's initial list of pods, because the ranking prefers nodes with a pod. A failover
+/// does not wait. Neither does a speaker that the claim's status still names as the owner.
 fn awaits_pod_list(vip: IpAddr, claim: &ClaimInfo, vips: &Vips, candidates: Candidates<'_>) -> bool {
     let is_failover = last_loss(vip, vips).is_some();
     let was_own = claim.status_owner.as_ref() == Some(candidates.local());
@@ -253,10 +259,10 @@ fn awaits_first_slice(vip: IpAddr, claim: &ClaimInfo, vips: &Vips, candidates: C
     })
 }
 
-/// The time between the turns of successive candidates.
+/// The time from the start of one slot to the start of the next.
 ///
-/// It is at least 1 s if the VIP never had an owner and the user has requested its first candidate. During a migration,
-/// that node has the connections that the previous load balancer accepted.
+/// It is at least 1 s if the VIP never had an owner, and the user has requested the node that ranks first. In a
+/// migration, that node has the previous load balancer's connections, so it gets more time to take the VIP.
 fn delay_per_slot(
     vip: IpAddr,
     rank: Option<&Rank>,
@@ -275,7 +281,8 @@ fn delay_per_slot(
     usual
 }
 
-/// Stores a ranking. If this node had a turn already, its new slot counts from the same start.
+/// Stores this node's slot and the first candidate. Ranking an orphan again can change the slot, but does not restart
+/// the clock.
 fn assign_turn(now: Time, orphan: &mut Orphan, rank: Option<Rank>, delay: Duration) {
     let old = orphan.turn;
     orphan.turn = rank.as_ref().and_then(|rank| rank.place).map(|place| Turn {
@@ -325,7 +332,8 @@ pub(crate) fn next_term(vip: IpAddr, claim: &ClaimInfo, vips: &Vips, peers: &Pee
         _ if claim.status_owner.is_some() => (claim.status_owner.clone(), MoveReason::NodeDown),
         _ => (None, MoveReason::Unowned),
     };
-    // A former owner that is live has restarted, or released the VIP when its claim was deleted.
+    // Do not report `NodeDown` for a node that is live. Its speaker has only restarted, or it released the VIP when
+    // the claim was deleted.
     if reason == MoveReason::NodeDown && from.as_ref().is_some_and(|node| peers.is_live(node)) {
         reason = MoveReason::Unowned;
     }
@@ -348,8 +356,11 @@ fn explains_takeover(loss: &Loss, highest: Epoch) -> bool {
     }
 }
 
-/// An orphan's ownership before this node takes it. This node may later find that the owner never failed, and that
-/// it was itself cut off from all peers (*isolated*). It then returns to this epoch.
+/// The state to remember before a takeover, so that the takeover can be undone.
+///
+/// A node that is cut off from all peers (*isolated*) believes that they have failed, and takes their VIPs at higher
+/// epochs. On reconnecting, it would win against owners that never stopped serving. It therefore goes back to the
+/// epoch that is saved here (see `isolation`).
 pub(crate) fn previous_ownership(
     vip: IpAddr,
     claim: &ClaimInfo,
@@ -367,7 +378,8 @@ pub(crate) fn previous_ownership(
     }
 }
 
-/// Whether this node has just been isolated, and leaves an orphan to a former owner that it has not heard again yet.
+/// Whether to leave an orphan alone just after this node's isolation has ended. The former owner may have served all
+/// along, and its gossip may simply not have arrived yet.
 pub(crate) fn awaits_former_owner(vip: IpAddr, vips: &Vips, peers: &Peers, isolation: &Isolation) -> bool {
     former_owner(vip, vips).is_some_and(|node| !peers.is_live(node) && isolation.awaits(node))
 }

@@ -3,6 +3,9 @@
 //! For example, an unowned VIP waits 4.5 s for its former owner. [`Ownership::poll_timeout`] returns that deadline
 //! unless another is earlier. When it passes, `Timer::Vip` queues the VIP, and the reconciliation at the end of
 //! [`Ownership::handle_timeout`] applies the election's rules to it again.
+//!
+//! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest
+//! epoch wins. A *digest* is a summary of a speaker's records, from which its peers notice that they have missed one.
 
 use crate::ownership::Ownership;
 use crate::ownership::candidates::Candidates;
@@ -25,7 +28,7 @@ impl Ownership {
         }
     }
 
-    /// When [`Self::handle_timeout`] is due; `None` once drained.
+    /// When [`Self::handle_timeout`] is due; `None` once an exiting speaker has sent its last `Leave`.
     pub fn poll_timeout(&self) -> Option<Time> {
         Timer::ALL.iter().filter_map(|timer| self.deadline(*timer)).min()
     }
@@ -59,30 +62,33 @@ impl Ownership {
                 }
             }
             Timer::Vip => self.vips.run_timers(now, timers),
-            // A deleted pool stops being advertised, or the service proxy has had time to learn a new endpoint.
+            // Two changes of cluster state take effect after a delay, which has now ended. A deleted pool stays
+            // advertised for 10 s, and a service proxy such as kube-proxy gets 2 s to learn of a new endpoint.
             Timer::Grace => {
                 let old = self.cluster.expire_grace(now, timers);
                 self.on_cluster_change(now, &old);
             }
-            // A change of a Node's Ready condition has lasted long enough for a NotReady owner to act on it.
+            // A Node's Ready condition has become stable. If this node is NotReady, reconsider the VIPs that it owns.
             Timer::Readiness => {
                 self.cluster.expire_readiness(now, timers);
                 if !self.cluster_state().is_ready(self.peers.local()) {
                     self.vips.requeue_owned();
                 }
             }
-            // A speaker has been gone for so long that an excluded or drained node may have to replace it.
+            // An excluded or drained node is a candidate only if no other speaker (a *substitute*) could own the VIP.
+            // One speaker has now been gone too long to count as a substitute.
             Timer::Substitutes => self.update_substitutes(now),
-            // Send the peers the periodic digest, a summary of this node's ownership records.
+            // Send the periodic digests.
             Timer::Digest => self.replicator.send_digests(now, timers),
             // Send the handover offers that are due, which ask other nodes to take VIPs from this one.
             Timer::Offers => self.handovers.send_offers(now, &mut self.vips, timers, outbox),
-            // An epoch is a counter that orders a VIP's owners. Tell each remote owner whose epoch is below the
-            // highest known one to raise it.
+            // This node may know a higher epoch for a VIP than its current owner uses. Tell that owner to raise its
+            // epoch.
             Timer::HigherEpochs => {
                 let remote_owner = |vip| {
-                    // The winner is the owner. A VIP that this node took while cut off competes with a lower,
-                    // demoted epoch.
+                    // The best record names the owner. If this node took the VIP while it was cut off from its peers,
+                    // its own record competes with a lowered (*demoted*) epoch, so that the owner that kept serving
+                    // wins.
                     let winner = self.vips.winner(vip, &self.peers, self.isolation.demoted(vip));
                     winner.filter(|record| record.node != *self.peers.local())
                 };
@@ -112,8 +118,8 @@ impl Ownership {
                     timers,
                 );
             }
-            // This timer only limits how long takeovers wait for a peer's records. They start in `reconcile`, which
-            // `handle_timeout` calls next.
+            // Takeovers have waited long enough for a peer's missing records. Clearing the timer ends that wait, and
+            // `handle_timeout` calls `reconcile` next, which starts them.
             Timer::MissingRecords => {}
             // The next four end a wait for peers that have not all replied: at startup, after a stall of this process,
             // after a time without peers, and at exit.

@@ -63,7 +63,7 @@ pub(super) struct BgpConfig {
     pub(super) peers: Vec<BgpObject>,
     pub(super) advertisements: Vec<BgpObject>,
     pub(super) passwords: Vec<Password>,
-    /// Whether layer 2 announces every pool that BGP advertises.
+    /// Whether the pools would work without BGP, because layer 2 also announces every pool that BGP advertises.
     pub(super) is_optional: bool,
     pub(super) findings: Vec<Finding>,
 }

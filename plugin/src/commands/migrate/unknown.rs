@@ -104,7 +104,7 @@ pub(super) fn of_container(container: &Value, known: Names) -> Vec<String> {
         .collect()
 }
 
-/// One warning for each Service with other annotations of the product than the known ones and those that FerroLB reads.
+/// One warning for each Service with annotations of the old product that neither the conversion nor FerroLB reads.
 pub(super) fn annotations(names: Annotations, snapshot: &Snapshot) -> impl Iterator<Item = Finding> {
     let read = [ADDRESS_POOL, INITIAL_IPS, LOAD_BALANCER_IPS, SHARING_KEY];
     let is_known = move |key: &str| {

@@ -1,8 +1,12 @@
 //! Finds the pods on this node that have exited, before Kubernetes does.
 //!
-//! A kubelet that has stopped, as at the start of a reboot, reports nothing about its pods. A refused or unanswered SYN
-//! therefore starts a *trial* of each local pod behind its port: SYNs with the addresses of clients that were served
-//! before. Further SYNs go to a closed port as the *control*, which the pod's kernel answers with a reset.
+//! A kubelet that has stopped, as at the start of a reboot, reports nothing about its pods. When a client's SYN is
+//! refused or unanswered, the proxy therefore tests each local pod behind that port. Such a *trial* has two parts:
+//!
+//! - SYNs to the application's ports. If possible, their source is a client that was served before, because a policy
+//!   may simply deny the client that failed.
+//! - SYNs to a closed port, the *control*. The pod's kernel answers these with a reset, whatever the application
+//!   does.
 //!
 //! A pod has exited if it refuses on all tried ports, or if even its kernel is silent. The kernel of a stalled pod, or
 //! of one with a full accept queue, still answers the control. That pod keeps its clients.
@@ -26,14 +30,15 @@ use crate::steering::{Flow, Frontend, Protocol, Subject};
 
 const MAX_PROBES_PER_TICK: usize = 128;
 
-/// The number of SYNs to the closed port. There is no time for a second trial, so one must be reliable: a pod that
-/// loses half of its packets misses all probes once in a million trials.
+/// The number of SYNs to the closed port. A single trial decides, so packet loss must not look like an exited pod.
+/// With these and three SYNs to an application port, a loss rate of 50% silences only one trial in a million.
 const CONTROL_PROBES: usize = 17;
 
 /// The most ports of a pod that a trial tries. Ports that have had clients come first, and then the lowest.
 const MAX_PORTS: usize = 4;
 
-/// The time between two trials of a pod. It bounds the work that a client without access causes.
+/// The minimum time between two trials of a pod. Without it, a client that a policy denies would keep starting
+/// trials.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// A pod behind one VIP.
@@ -74,7 +79,7 @@ struct Check {
 }
 
 enum State {
-    /// The pod is suspected or has exited, and waits for its next trial.
+    /// Waits for a trial, because a client's connection has failed or the pod counts as exited.
     Scheduled,
     Running(Trial<Purpose>),
     /// No further trial is needed. The check stays until `due`, so that no new one starts sooner.
@@ -94,8 +99,10 @@ impl Check {
         matches!(self.state, State::Closed) && now >= self.due
     }
 
-    /// Whether a silent pod should get connections again, 30 s after its check began. That applies if its Service has
-    /// served no client here yet: the pod may be alive, with a firewall that drops the trials' addresses.
+    /// Whether to give a silent pod connections again, 30 s after its check began.
+    ///
+    /// If the Service has served no client here yet, the trials have no source address that is known to work. The pod
+    /// may then be alive, behind a firewall that drops the probes.
     fn deserves_retry(&self, now: Duration, served: &ServedClients) -> bool {
         self.evidence.verdict() == Some(Fault::Vanished)
             && served.of(&self.service).next().is_none()

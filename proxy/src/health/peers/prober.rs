@@ -1,17 +1,23 @@
-//! Sends liveness probes and heartbeats on a thread of its own, so that a long rule update does not delay failure
-//! detection.
+//! Sends liveness probes and proxy heartbeats on a thread of its own, so that a long rule update does not delay
+//! failure detection.
 //!
 //! The main thread publishes [`Targets`], and reads back the peers' states. In each round, this thread sends to every
 //! peer, sleeps, reads the replies, and passes them to that peer's [`Liveness`], which makes the decisions.
 //!
-//! Every packet is a UDP datagram with one byte: a [`Permit`] for a probe, or a [`Heartbeat`]. The peer's nftables
-//! rules answer by sending it back.
+//! A node's nftables rules keep working after its proxy has stopped, so the rules and the process are tested
+//! separately. Both tests use UDP datagrams of one byte. The peer's rules, not its proxy, answer by sending the
+//! datagram back.
 //!
-//! - A probe asks whether the peer's rules still have that *permit*, an expiring permission to steer.
-//! - A heartbeat says that this proxy runs. It goes to this node's own rules and to the peers' rules.
+//! - A probe tests the rules. They steer only while they have a [`Permit`], a set element that expires unless the
+//!   proxy renews it. The probe names a permit, and is answered while the rules have it.
+//! - A proxy [`Heartbeat`] tests the process. Each proxy sends heartbeats to its own rules and to its peers' rules.
+//!   Rules that have recently had one from their own proxy answer none.
 //!
-//! Heartbeats normally get no answer. If n2's proxy stops, n2's rules miss its heartbeats and go on *standby*. They
-//! then send n1's heartbeats back, which tells n1 to steer new flows to other nodes.
+//! For example, n2's proxy stops. Its last heartbeat expires in n2's rules, which puts n2 on *standby*. The rules now
+//! send n1's heartbeats back, so n1 steers new flows to other nodes.
+//!
+//! A round's length derives from the configured probe `interval` (see `round_length`). Probes go out in every round,
+//! and proxy heartbeats about every 120 ms, or once per interval if that is longer.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -34,14 +40,15 @@ const MAX_ANSWERS: usize = 64;
 /// detects failures almost as fast at a fraction of the CPU time.
 const STEADY_INTERVAL: Duration = Duration::from_millis(40);
 
-/// If the main thread has not confirmed the targets for this long, it hangs, and the node goes on standby.
+/// The main thread republishes the targets regularly. After this long without that, it is assumed to hang. This
+/// thread then stops the proxy heartbeats to the node's own rules, which puts the node on standby.
 const TARGETS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The peers to probe.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Targets {
     pub(crate) nodes: BTreeMap<IpAddr, Target>,
-    /// What to send from each of this node's addresses.
+    /// The proxy heartbeat to send from each of this node's addresses.
     pub(crate) heartbeats: BTreeMap<IpAddr, Heartbeat>,
     /// Whether this proxy's watches work.
     pub(crate) watches_work: bool,
@@ -54,7 +61,8 @@ pub(crate) struct Targets {
 pub(crate) struct Target {
     /// This node's address, which some peers need as the source.
     pub(crate) source: IpAddr,
-    /// Whether the peer last reported rules in force, and this node reported no obstacle on the path to it.
+    /// Whether the Leases show that this node and the peer were steering to each other. If such a peer refuses
+    /// probes, it is probably rebooting, and gets time to start its proxy.
     pub(crate) had_rules: bool,
 }
 
@@ -163,7 +171,7 @@ fn sleep(duration: Duration) {
     thread::sleep(duration);
 }
 
-/// Times the heartbeats, and sends those for this node's own rules.
+/// Times the proxy heartbeats, and sends those for this node's own rules.
 struct Heartbeats {
     port: u16,
     /// The interval between probes.
@@ -193,11 +201,11 @@ impl Heartbeats {
         heartbeats
     }
 
-    /// Keeps only the sockets that were used and worked.
+    /// Tells this node's rules that their proxy runs. Closes the sockets that fail or are no longer needed.
     fn send_to_own_rules(&mut self, heartbeats: &BTreeMap<IpAddr, Heartbeat>) {
         let mut sockets = mem::take(&mut self.loopback);
         for (&own, &heartbeat) in heartbeats {
-            // The rules go on standby when they hear nothing.
+            // To go on standby, send nothing, so that the last heartbeat expires in the rules.
             if heartbeat == Heartbeat::Standby {
                 continue;
             }
@@ -231,7 +239,7 @@ impl Session {
                 Some(Ok(_)) => {
                     let answered = Permit::ALL.into_iter().find(|permit| payload == [*permit as u8]);
                     replies.permits.extend(answered);
-                    // All payloads from this value up are heartbeats.
+                    // Payloads from this value up are proxy heartbeats, which only a peer on standby sends back.
                     replies.is_standby |= payload >= [Heartbeat::Standby as u8];
                 }
                 // An ICMP error, which any host can send, must not hide the answers behind it.

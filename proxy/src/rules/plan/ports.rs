@@ -4,8 +4,13 @@
 //! in verdict maps that jump to small chains. This file fills those sets and maps. Ports with the same nodes share
 //! their small chains.
 //!
-//! A port's *tracking nodes* are those that may have conntrack entries of its flows. A *search* passes the packet of an
-//! unknown flow along them. The port's *audience* are the peers that this node tells about its own flows.
+//! Only the pod's node has a flow's conntrack entry, but the flow's packets may enter on any node, as after a
+//! failover. The entry node finds the pod's node in two ways:
+//!
+//! - The pod's node tells some peers, the port's *audience*, about its flows. They cache each flow's node in their
+//!   *flow tables*.
+//! - Without a cached node, the entry node starts a *search*. The packet visits the port's *tracking nodes*, those
+//!   that may have conntrack entries for it, until one knows the flow.
 //!
 //! For example, take a port with two pods here and one on n2. `Frontends` and `Hosted` (ports with a local pod) list
 //! it. `Groups` maps it to a chain that selects this node for two thirds of the new flows, and `Pickers` to a chain
@@ -60,7 +65,8 @@ impl<'a> Planner<'a> {
         (planner.ruleset, search_all_nodes)
     }
 
-    /// Adds a VIP with the tracking nodes of all its ports, which ICMP errors visit because they have no port.
+    /// Adds a VIP, and the search for its ICMP errors. Those have no port, so they visit the tracking nodes of all
+    /// ports.
     fn add_vip(&mut self, vip: IpAddr, tracking_nodes: &[IpAddr]) {
         let search = Value::Action(Jump(self.search(tracking_nodes)));
         self.ruleset.insert(Set::VipSearches, Key::Address(vip), search);
@@ -92,8 +98,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The node that gets the segments of unknown connections, which would otherwise be reset. A reset helps only
-    /// if the client can reconnect to another pod.
+    /// The node that gets a TCP segment after a search has failed, if any. Normally the connection is reset then, so
+    /// that the client reconnects to another pod. That cannot help if no other node has a pod.
     fn only_node(&self, port: &ServicePort) -> Option<IpAddr> {
         let (first, others) = port.endpoints.split_first()?;
         let state = self.steering.peers.get(&first.node).copied();
@@ -148,9 +154,10 @@ impl<'a> Planner<'a> {
     fn add_affinity(&mut self, affinity: &Affinity<'_>, usable: &[&Endpoint], select_node: Chain) {
         let steering = self.steering;
         let frontend = affinity.port.frontend;
-        // Clients may return to the node of any usable pod, with two exceptions. A node that has only just got a
-        // pod may remember clients that have moved on since. An `Expired` node has lost its proxy, and leaves new
-        // flows to kube-proxy.
+        // The rules send a returning client to its remembered node only if that node is in `Bindable`. The set has
+        // the nodes of all usable pods, except:
+        // - A node that has only just got a pod. It may remember clients that have since moved to other nodes.
+        // - An `Expired` node. It has lost its proxy, and leaves new flows to kube-proxy.
         let bindable = usable
             .iter()
             .filter(|pod| !pod.is_new && steering.priority(pod.node) != Some(Priority::Expired))
@@ -190,8 +197,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Lists the UDP flows that kube-proxy takes because this node has no endpoint. The proxy moves them back to the
-    /// direct path once a pod is available.
+    /// Makes the rules record, in the set `Diverted`, the UDP flows that fall through to kube-proxy because this node
+    /// has no endpoint. The proxy moves those flows back to the direct path once a pod is available.
     fn record_diverted(&mut self, port: &ServicePort) {
         if port.frontend.protocol == Protocol::Udp && !port.is_dns {
             let divert = self.chain(Chain::Divert, || vec![vec![Refresh(Set::Diverted)]]);
@@ -220,7 +227,7 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// The chain that sends a copy of a packet to the port's audience.
+    /// The chain that tells the port's audience that a flow is on this node, by sending them a copy of its packet.
     fn notify(&mut self, port: &ServicePort) -> Chain {
         let steering = self.steering;
         let live = port

@@ -23,7 +23,8 @@ use crate::reason::{Refusal, Refused};
 use crate::resources::pool::PoolName;
 
 impl Decider<'_> {
-    /// Grants addresses after applying reservations. The refusal reports an overridden request.
+    /// Grants addresses after applying reservations. If a reservation overrides the Service's request, the verdict
+    /// has both the addresses and a `refusal` that explains the override.
     pub(super) fn grant_with_reservations(
         &mut self,
         requirements: Requirements,

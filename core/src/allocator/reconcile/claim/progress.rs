@@ -1,4 +1,8 @@
-//! The write state of one claim.
+//! Tracks the controller's API calls for one claim, to tell whether the cached claim can be relied on.
+//!
+//! A write that timed out, or one from a previous leader, may still reach the API server and change the claim. Every
+//! update names the resource version that it applies to, so a newer write makes the delayed one fail. The claim is
+//! then *fenced*, and only then may its address enter a Service's status.
 //!
 //! For example, an update times out. It may still be applied later, so the reconciler sets `must_read` and clears
 //! `is_fenced`. A successful read clears `must_read`. The next stored write sets `is_fenced` again, because it
@@ -16,10 +20,10 @@ use crate::time::Time;
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClaimProgress {
     pub(super) is_in_flight: bool,
-    /// Our write was applied last, so delayed writes, ours or a previous leader's, fail their version check.
+    /// One of our writes was the last to be applied, so no delayed write can succeed.
     pub(super) is_fenced: bool,
-    /// The stored version came from a direct read, and the watch has not delivered it yet. Nothing is released
-    /// meanwhile, because this replica may be a deposed leader whose watches have stalled.
+    /// The cached version came from a direct read, and the watch has not delivered it yet. This replica's watches may
+    /// have stalled, and another replica may be the leader by now. Nothing is released until the watch catches up.
     pub(super) is_ahead_of_watch: bool,
     /// A call failed in a way that requires reading the claim before the next write.
     pub(super) must_read: bool,

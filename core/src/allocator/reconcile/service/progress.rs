@@ -1,7 +1,8 @@
-//! The write state of one Service.
+//! Tracks the controller's patches of one Service, to tell when its former address is safe to release.
 //!
-//! A patch that timed out, or one from a previous leader, may still arrive at the API server. To *fence* it is to
-//! write the Service again, so that the delayed patch fails its version check.
+//! A patch that timed out, or one from a previous leader, may still arrive at the API server. It could put an address
+//! into the status after that address has gone to another Service. Every patch names the resource version that it
+//! applies to, so writing the Service again makes the delayed patch fail. That write *fences* the Service.
 //!
 //! For example, the patch that publishes an address times out, which sets `must_write`. Although the status does
 //! not show the address, `has_released` is false until a newer version of the Service proves that the patch can
@@ -28,11 +29,11 @@ pub(super) struct ServiceProgress {
     pub(super) must_write: bool,
     /// One of our patches was applied, so a previous leader's delayed patch fails its version check.
     pub(super) is_fenced: bool,
-    /// The API server accepted a patch for this UID. A claim entry with the same name and another UID therefore
-    /// refers to a deleted Service, not to a newer one.
+    /// The API server accepted a patch for this UID, which proves that the cached Service was current. If a claim
+    /// lists the same name with another UID, that entry belongs to a deleted Service.
     pub(super) is_uid_confirmed: bool,
-    /// The Service left the watch, as after a change of type, and returned before the controller had confirmed that
-    /// its own fields were removed.
+    /// The Service left the watch and came back, as when its type changes to ClusterIP and back. The controller had
+    /// not yet confirmed the removal of its condition and annotation, so they may still be there.
     pub(super) is_cleanup_unconfirmed: bool,
     /// A patch hit a version conflict, and the watch has not delivered the newer version.
     pub(super) awaits_newer_version: bool,
@@ -43,9 +44,11 @@ pub(super) struct ServiceProgress {
     pub(super) backoff: Backoff,
     /// Detects another client that keeps undoing our patches.
     pub(super) reverts: RevertTracker,
-    /// The condition that Events last reported, saved while the stored condition may differ from it: the watch can
-    /// deliver a patch before its response, and another client can change the condition. The outer `None` means
-    /// that nothing is saved, and the inner one that the Service had no condition.
+    /// The condition that the last Kubernetes Event described, for detecting a change that needs another Event. The
+    /// cached condition cannot always serve for that: the watch may deliver our patch before its response arrives, or
+    /// another client may edit the condition.
+    ///
+    /// `None` means that nothing is saved. `Some(None)` means that the Service had no condition.
     pub(super) reported: Option<Option<Box<Condition>>>,
 }
 
@@ -59,7 +62,8 @@ impl ServiceProgress {
             self.backoff.on_new_content();
         }
         if before.request.eligibility != after.request.eligibility {
-            // Earlier reverts must not delay a release.
+            // Patches slow down while another client keeps undoing them. That must not delay the release of an
+            // address.
             self.reverts = RevertTracker::default();
         }
         let changed = Fields::between(&before.status, &after.status);
@@ -109,8 +113,10 @@ impl ServiceProgress {
         self.call.is_some() || self.must_write || service.has_condition_or_annotation()
     }
 
-    /// Whether a Service that left the watch may need cleanup. A previous leader may have written to it
-    /// just before a type change, in a version that the watch skipped.
+    /// Whether a Service that left the watch may still have our condition or annotation.
+    ///
+    /// The watch covers only the type LoadBalancer. A previous leader may have patched the Service just before its
+    /// type changed, in a version that the watch skipped. Only a fence rules that out.
     pub(super) fn may_need_cleanup(&self, service: &Service) -> bool {
         if self.is_cleanup_unconfirmed || self.may_have_condition_or_annotation(service) {
             return true;

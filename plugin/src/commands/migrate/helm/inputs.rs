@@ -54,7 +54,8 @@ impl<'a> Inputs<'a> {
         exact.or_else(|| fitting.next())
     }
 
-    /// The documents of the file with this path, or of the only one whose path differs just in its first directories.
+    /// The documents of the file with this path. Without an exact match, one path may be a suffix of the other, as
+    /// with `lb/values.yaml` and `repo/lb/values.yaml`. Empty if several files match in that way.
     pub(super) fn file(&self, path: &Path) -> &[&'a Manifest] {
         let path = normalized(path);
         let Some(paths) = path.file_name().and_then(|name| self.files.get(name)) else {
