@@ -113,7 +113,7 @@ fn pending<'a>(
         return 0;
     };
     // The DaemonSet names only its generation, so a pod of that generation supplies the target revision. Pods are
-    // compared by revision, because after a rollback those of an old generation can be up to date. Until the first
+    // compared by revision, because after a rollback pods of an old generation can be up to date. Until the first
     // pod of the new generation exists, all pods count as outdated.
     let updated = pods.iter().find(|pod| pod.generation == rollout.generation);
     let target_revision = updated.map(|pod| &pod.revision);

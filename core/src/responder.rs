@@ -133,7 +133,7 @@ pub enum PacketType {
     Broadcast,
     /// Link-layer multicast.
     Multicast,
-    /// For another host, seen in promiscuous mode, or for another interface, such as a VLAN's.
+    /// For another host, seen in promiscuous mode, or for another interface, such as a VLAN interface.
     OtherHost,
     /// Sent by this interface.
     Outgoing,

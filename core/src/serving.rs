@@ -118,7 +118,8 @@ impl Address {
     pub fn verdict(&self, nodes: &[Node]) -> Verdict {
         let any_route = |route| nodes.iter().any(|node| self.node(node).route == route);
         // Both the speakers and the controller write the reason of the `Announced` condition. Keep a speaker's reason,
-        // because a speaker knows more than an observer. Discard the controller's, which is computed again below.
+        // because a speaker knows more than an observer. Discard the controller's reason, which is computed again
+        // below.
         let speakers_reason = self.reported.filter(|reason| reason.is_from_speaker());
         let served = |reason| Verdict {
             reason,
@@ -205,7 +206,7 @@ impl Address {
 }
 
 impl Role {
-    /// The name that the plugin prints: that of the role, or a reason code.
+    /// The name that the plugin prints: the role's name, or a reason code.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Owner => "Owner",

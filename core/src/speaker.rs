@@ -427,8 +427,8 @@ impl Speaker {
         self.update_heartbeats(now);
     }
 
-    /// The MED for this node's BGP routes, which is lower than any failed peer's. `None` while a peer runs a release that
-    /// sends no MED, because that peer's routes would then always win.
+    /// The MED for this node's BGP routes, which is lower than the MED of any failed peer. `None` while a peer runs a
+    /// release that sends no MED, because that peer's routes would then always win.
     pub fn route_metric(&self) -> Option<u32> {
         self.peers.route_metric.metric()
     }
@@ -757,7 +757,7 @@ impl Speaker {
                     self.report(Event::MessageNotSent(to));
                 }
             }
-            // The peer `by` resolved a VIP of this node, and got no reply or another host's.
+            // The peer `by` resolved a VIP of this node, and got no reply or a reply from another host.
             Effect::Unconfirmed {
                 vip,
                 by,

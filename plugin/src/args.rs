@@ -1,4 +1,4 @@
-//! The flags that modules outside a command use, and those of `router` and `control-plane`.
+//! The flags that modules outside a command use, and the flags of `router` and `control-plane`.
 
 mod connection;
 mod control_plane;

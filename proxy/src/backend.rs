@@ -37,7 +37,8 @@ pub(crate) trait Backend {
     /// Whether a previous process left rules for any Service.
     fn was_steering(&mut self) -> bool;
 
-    /// Installs the rules that return other nodes' probes and record this node's. They affect no other traffic.
+    /// Installs the rules that return other nodes' probes and record this node's own probes. They affect no other
+    /// traffic.
     fn install_probe_rules(&mut self, host: &Host) -> Result<()>;
 
     /// Installs the steering rules atomically, and returns whether they changed. After an error, the previous rules
@@ -95,7 +96,8 @@ pub(crate) trait Backend {
     /// Looks a flow up in conntrack.
     fn flow_state(&mut self, flow: Flow) -> FlowState;
 
-    /// Deletes conntrack entries in the background, so that the next packet of each flow is steered as a new flow's.
+    /// Deletes conntrack entries in the background, so that the next packet of each flow is steered as if it began a
+    /// new flow.
     fn forget(&mut self, flows: Vec<Stale>);
 
     /// Starts to search conntrack for open flows of these frontends, in the background. Flows can outlast a

@@ -172,7 +172,8 @@ impl Cluster {
         self.nodes.get(&ObjectKey::cluster(name))?.uid.as_deref()
     }
 
-    /// The nodes with an address of this family, oldest first. An address in a proxy's Lease overrides its Node's.
+    /// The nodes with an address of this family, oldest first. An address in a proxy's Lease overrides the address in
+    /// its Node.
     pub(crate) fn members(&self, family: Family) -> Vec<Member<'_>> {
         let reports: BTreeMap<&str, _> = self
             .reports

@@ -86,7 +86,7 @@ impl Ruleset {
 pub(crate) enum Role {
     /// Forwards and translates the clients' packets.
     Steering,
-    /// Returns the peers' path probes and trials, and records this node's.
+    /// Returns the peers' path probes and trials, and records this node's own probes.
     Probes,
     /// Clears Don't Fragment in forwarded IPv4 datagrams. This table is of the netdev family.
     Ingress,

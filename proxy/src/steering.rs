@@ -131,7 +131,7 @@ pub(crate) struct ServicePort {
     pub(crate) client_steps: BTreeMap<IpAddr, Step>,
     /// Whether searches also visit the nodes to which a firewall blocks this node's probes. Established connections may
     /// still pass that firewall. If true, `tracking_nodes` includes those nodes.
-    pub(crate) searches_blocked: bool,
+    pub(crate) also_searches_firewalled_nodes: bool,
     /// The nodes that may have conntrack entries of the port's flows, sorted by address. A search visits them in this
     /// order.
     pub(crate) tracking_nodes: Vec<IpAddr>,

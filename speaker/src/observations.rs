@@ -25,7 +25,7 @@ use crate::netlink::Interfaces;
 /// Maximum entries of a collection that is keyed by address, because any host on the LAN can cause them.
 const MAX_ADDRESSES: usize = 256;
 
-/// Maximum waits and address check findings that a sample lists.
+/// Maximum number of waits that a sample lists.
 const MAX_WAITS: usize = 128;
 
 /// The former members that timed out, rather than announcing their exit.

@@ -8,8 +8,9 @@
 //! Those other probes go to this node's own address (*link probes*), its pods (*pod probes*) and its kubelet (the *loss
 //! probe*, which measures packet loss). A round has a comparison only after an earlier test has failed.
 //!
-//! For example, 5 of the test's 16 connections get no answer, all 16 of the control's are accepted, and the prober reaches
-//! this node and its pods. The round finds `PartlyForwarded`. Had the control lost some too, it would be inconclusive.
+//! For example, 5 of the test's 16 connections get no answer, all 16 of the control's connections are accepted, and the
+//! prober reaches this node and its pods. The round finds `PartlyForwarded`. Had the control lost some too, it would be
+//! inconclusive.
 
 use super::Finding;
 use super::batch::Batch;

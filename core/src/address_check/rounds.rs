@@ -44,8 +44,8 @@ pub(super) struct Rounds {
 }
 
 impl Rounds {
-    /// One finding per VIP. If both of a VIP's checks have one, that of `Resolve` is used, unless only that of
-    /// `Connect` is conclusive.
+    /// One finding per VIP. The `Resolve` check's finding takes precedence over the `Connect` check's finding, unless
+    /// only the latter is conclusive.
     pub(super) fn findings(&self) -> BTreeMap<IpAddr, &Finding> {
         let mut findings = BTreeMap::new();
         // A VIP's `Resolve` check sorts before its `Connect` check.
@@ -107,6 +107,8 @@ impl Rounds {
 
     /// Repeats the checks that are under review, as far as the budget allows.
     fn start_reviews(&mut self, ownership: &Ownership) {
+        // A network is *filtered* if one of its VIPs is known not to resolve. The budget allows several ARP or NDP
+        // checks per round on such a network, and one on any other.
         let mut budget = ReviewBudget::new(self.filtered_networks(ownership));
         for check in self.checks_under_review() {
             // ARP and NDP probes reach the whole network, so they are limited per network. The other checks share a
@@ -220,8 +222,8 @@ impl Rounds {
             return;
         }
         if speakers < ownership.cluster_state().nodes.len() {
-            // Some node has no live speaker, and may be able to probe once it is back. Reporting such a passing state
-            // is not worth a write to the API server.
+            // Some node has no live speaker. That speaker may be able to probe the VIP once it is back, so the lack of
+            // probers may be temporary, and is not worth a write to the API server.
             return;
         }
         self.cases

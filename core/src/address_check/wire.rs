@@ -30,8 +30,8 @@ pub(crate) enum Message {
         link: IfIndex,
         prober: MacAddress,
     },
-    /// The checks that fail through `node`. A speaker reports its own failures, or reminds a receiver that may have
-    /// restarted of the receiver's.
+    /// The checks that fail through `node`. If `node` is the sender, it reports its own failures. If `node` is the
+    /// receiver, the sender reminds it of failures that it may have forgotten in a restart.
     Failed { node: NodeName, checks: Vec<Check> },
 }
 

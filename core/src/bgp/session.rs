@@ -170,7 +170,7 @@ impl Session {
         }
     }
 
-    /// Sets the desired routes. Those of families that were not negotiated are ignored.
+    /// Sets the desired routes. Routes of families that were not negotiated are ignored.
     ///
     /// End-of-RIB waits for the first call, because it makes the router drop the previous session's routes.
     pub fn set_routes(&mut self, routes: Arc<Routes>) {

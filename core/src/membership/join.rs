@@ -152,9 +152,9 @@ mod tests {
         for now in [0, 300, 600] {
             let now = Time::from_millis(now);
             assert_eq!(join.poll_timeout(), now);
-            let mut last_round = join.poll_hellos(std::iter::empty(), now);
-            last_round.sort();
-            assert_eq!(last_round, all);
+            let mut targets = join.poll_hellos(std::iter::empty(), now);
+            targets.sort();
+            assert_eq!(targets, all);
             assert_eq!(join.poll_hellos(std::iter::empty(), now), [], "once per round");
         }
     }

@@ -174,7 +174,7 @@ impl<'a> Candidates<'a> {
 
     /// Whether a node has all the VIP's serving pods, is allowed to own the VIP, and the user prefers no other
     /// candidate. A move would then gain nothing, so the VIP may wait for that node while its speaker is down.
-    pub(crate) fn belongs_on(self, vip: IpAddr, node: &NodeName) -> bool {
+    pub(crate) fn is_preferred_with_all_pods(self, vip: IpAddr, node: &NodeName) -> bool {
         let has_all_serving_pods = self.pods().depends_on(vip, node);
         if !has_all_serving_pods || !self.rules().is_allowed(vip, node) {
             return false;

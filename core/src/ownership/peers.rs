@@ -203,7 +203,7 @@ impl Peers {
         })
     }
 
-    /// The number of VIPs per live speaker, given this node's.
+    /// The number of VIPs per live speaker. `owned` is the number that this node owns.
     pub(crate) fn load(&self, owned: usize) -> Load {
         let mut load = Load::default();
         load.add(&self.local, owned);

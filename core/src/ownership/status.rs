@@ -73,7 +73,7 @@ pub enum DesiredStatus {
     /// Clear the owner. A node clears its own name. The lowest-named live speaker clears a dead owner once the VIP
     /// has been unowned for 1 s.
     Clear {
-        /// The highest known epoch, including the named owner's. A status above it belongs to a newer owner.
+        /// The highest known epoch, including the named owner's epoch. A status above it belongs to a newer owner.
         epoch: u64,
         /// Why the last owner stopped announcing.
         reason: MoveReason,
@@ -415,7 +415,7 @@ impl Ownership {
         })
     }
 
-    /// The record that wins among those of all live speakers.
+    /// The record that wins among the records of all live speakers.
     pub(super) fn winner(&self, vip: IpAddr) -> Option<Record> {
         // If this node took the VIP while it may have been isolated, its record competes with a lower epoch.
         let own_demotion = self.isolation.demoted(vip);

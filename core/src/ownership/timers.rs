@@ -32,7 +32,8 @@ timers! {
     SilentPeer,
     /// A deadline of one VIP has passed.
     Vip,
-    /// A deleted pool's advertisements expire, or kube-proxy has had time to learn a new endpoint.
+    /// A delayed change of cluster state takes effect. Either a deleted pool stops being advertised, or a new endpoint
+    /// starts to count because kube-proxy has had time to learn of it.
     Grace,
     /// A Node's readiness becomes stable.
     Readiness,

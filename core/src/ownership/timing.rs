@@ -34,7 +34,7 @@ pub struct Timing {
     pub heard: Duration,
     /// The maximum wait for live peers' state at startup or before a takeover.
     pub sync: Duration,
-    /// How long a speaker waits for those of the other Ready Nodes when all start together.
+    /// How long a speaker waits for the speakers of the other Ready Nodes when all start together.
     pub cold_start: Duration,
     /// The maximum startup wait while the owners' gossip cannot be decrypted, as with a wrong key.
     pub estranged: Duration,

@@ -176,7 +176,7 @@ impl Transitions<'_> {
     }
 
     /// Corrects peers that also consider themselves the owner, although their record loses, by sending them this
-    /// node's.
+    /// node's record.
     ///
     /// Such a peer has pointed clients at itself, so this node sends a burst when the losing record appears. It sends
     /// another when the record disappears, because the peer may have announced the VIP again before it stopped.

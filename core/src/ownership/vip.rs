@@ -226,12 +226,12 @@ impl Vips {
     }
 
     /// Whether this copy of a claim is obsolete, because an owner has since seen the claim deleted. This node's watch
-    /// can lag behind the owner's.
+    /// can lag behind the owner's watch.
     pub(crate) fn is_deleted(&self, vip: IpAddr, claim: &ClaimInfo) -> bool {
         self.history(vip).is_some_and(|history| history.is_deleted(claim))
     }
 
-    /// The record that wins among those of all live speakers: the highest epoch, and then the lowest slot.
+    /// The record that wins among the records of all live speakers: the highest epoch, and then the lowest slot.
     ///
     /// A node that is cut off sees its peers as dead, and takes their VIPs with higher epochs. On its return, it
     /// would win against the owners that kept working. It therefore publishes a weaker epoch and slot, given as

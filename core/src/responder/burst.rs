@@ -173,9 +173,9 @@ impl BurstSchedule {
             Family::V4 => FrameKind::GratuitousRequest,
             Family::V6 => FrameKind::Unsolicited,
         };
-        // If clients were waiting for the frame or probe that this burst replaces, the burst inherits its priority.
+        // This burst replaces the VIP's scheduled frame or probe. It inherits the priority if a client was waiting,
+        // which means that a client has asked for the VIP, or that the replaced frame was already urgent.
         let before = self.by_vip.get(&vip);
-        // A client waits if it has asked for the VIP, or if the replaced frame was already urgent.
         let is_waited_for = before.is_some_and(|next| next.is_requested || next.due == FRONT_OF_CLASS);
         let is_urgent = is_waited_for || urgency == Urgency::InDemand;
         let next = NextFrame {

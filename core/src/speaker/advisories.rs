@@ -120,7 +120,8 @@ impl Advisories {
         self.peers.retain(|node, _| is_known(node));
     }
 
-    /// Handles an advisory's acknowledgment, and returns the advisory if its content is new. `boot` is the sender's.
+    /// Handles an advisory's acknowledgment, and returns the advisory if its content is new. `boot` is the sender's
+    /// boot ID.
     pub(super) fn receive(
         &mut self,
         from: &NodeName,

@@ -51,9 +51,9 @@ pub enum Output {
         /// The offered VIPs.
         vips: Vec<IpAddr>,
     },
-    /// Peers remember an earlier run on this node with this boot ID, which is at least the current run's. They therefore
-    /// take this speaker for the outdated one. Execute the remaining outputs, and then replace the speaker with a new one
-    /// whose boot ID is higher than this.
+    /// Peers remember an earlier run on this node with this boot ID, which is at least the current run's boot ID. They
+    /// therefore take this speaker for the outdated one. Execute the remaining outputs, and then replace the speaker
+    /// with a new one whose boot ID is higher than this.
     Superseded(Boot),
     /// Log and count an event.
     Event(Event),

@@ -1,9 +1,9 @@
 //! The metric (MED) that all speakers give their BGP routes.
 //!
 //! A router keeps a failed node's routes until its hold or restart timer ends. The survivors therefore lower the metric
-//! below that node's, so that the router prefers theirs, and every speaker adopts the lowest metric that it hears of.
-//! For example, three nodes advertise a VIP with the metric 100, and n1 loses power. n2 and n3 advertise it again with
-//! 99, and the router stops using n1 at once. When n1 returns, it adopts 99 too.
+//! below that node's metric, so that the router prefers their routes, and every speaker adopts the lowest metric that
+//! it hears of. For example, three nodes advertise a VIP with the metric 100, and n1 loses power. n2 and n3 advertise
+//! it again with 99, and the router stops using n1 at once. When n1 returns, it adopts 99 too.
 //!
 //! The metric is not reset after a recovery. A router would see the nodes change it one by one, and rehash the flows
 //! each time. The metric is also stored in the NodeState, because a failed node's routes can outlast a restart of all

@@ -1,4 +1,4 @@
-//! Reads and merges kubeconfig files by kubectl's rules, which are more lenient than kube's.
+//! Reads and merges kubeconfig files by kubectl's rules, which are more lenient than the `kube` crate's rules.
 //!
 //! Any field may be missing, null or empty. No type implements `Debug`, because most hold secrets.
 

@@ -68,7 +68,7 @@ pub(super) async fn run(flags: &Router, connection: &Connection, format: Option<
     output::print_to_stderr(&printout)
 }
 
-/// Adds an object of a file, or replaces the cluster's.
+/// Adds an object of a file, or replaces the cluster's copy of it.
 fn apply(snapshot: &mut Snapshot, object: &Manifest) -> Result<()> {
     match (object.group(), object.kind()) {
         (GROUP, "AddressPool") => snapshot.add_pool(Ok(object.parse(&object.value)?)),

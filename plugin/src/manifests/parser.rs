@@ -97,7 +97,8 @@ fn separate_json(file: &str) -> Option<String> {
     Some(documents)
 }
 
-/// The items of a List. Items of a typed list, such as a ServiceList, may omit their type, and then get the list's.
+/// The items of a List. Items of a typed list, such as a ServiceList, may omit their type, and then get it from the
+/// list.
 fn list_items(mut list: Value) -> Vec<Value> {
     let Some(Value::Array(mut items)) = list.get_mut("items").map(Value::take) else {
         return Vec::new();

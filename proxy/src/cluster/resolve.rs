@@ -208,7 +208,7 @@ impl<'a> Resolver<'a> {
                 // The fields from here to `audience` are initial values, which the datapath revises later.
                 step: Step::Direct,
                 client_steps: BTreeMap::new(),
-                searches_blocked: false,
+                also_searches_firewalled_nodes: false,
                 tracking_nodes: Vec::from_iter(BTreeSet::from_iter(endpoints.iter().map(|pod| pod.node))),
                 audience: Vec::new(),
                 owner: owner.copied(),

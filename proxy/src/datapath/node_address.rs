@@ -21,8 +21,8 @@ struct Assigned {
 
 /// Chooses the node's address.
 ///
-/// `in_use` is the address that the peers use now, and `listed` is the Node's. `last_link` is the index of the interface
-/// that last had the node's address. `has_vip` tells whether any VIP matches a predicate.
+/// `in_use` is the address that the peers use now, and `listed` is the Node's address. `last_link` is the index of the
+/// interface that last had the node's address. `has_vip` tells whether any VIP matches a predicate.
 pub(super) fn choose(
     network: &Network,
     in_use: Option<IpAddr>,
@@ -30,7 +30,7 @@ pub(super) fn choose(
     last_link: Option<u32>,
     has_vip: impl Fn(&dyn Fn(IpAddr) -> bool) -> bool,
 ) -> Option<IpAddr> {
-    // Keep the address in use, or else take the Node's, if an interface has it and it is not deprecated.
+    // Keep the address in use, or else take the Node's address, if an interface has it and it is not deprecated.
     let mut deprecated = None;
     for address in [in_use, listed].into_iter().flatten() {
         let Some(assigned) = locate(network, address) else {
@@ -46,7 +46,7 @@ pub(super) fn choose(
         return in_use;
     }
 
-    // The new address must be on the interface of the old one, or else on that of the default route.
+    // The new address must be on the interface of the old one, or else on the default route's interface.
     let link = deprecated
         .map(|old| old.link)
         .or(last_link)

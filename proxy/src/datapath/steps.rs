@@ -136,7 +136,7 @@ impl Knowledge<'_> {
         let all_clients_lowered = self.lower_clients(service, ports, &node_findings);
         self.bypass_failed_pods(service, &handling, ports, &node_findings);
         for port in ports.iter_mut() {
-            port.searches_blocked = self.searches_blocked(service, port);
+            port.also_searches_firewalled_nodes = self.also_searches_firewalled_nodes(service, port);
         }
         Decision {
             service: name,
@@ -284,7 +284,7 @@ impl Knowledge<'_> {
     /// Only the pod's node has a flow's NAT state. After a failover, the new owner may not know which node that is.
     /// The packet then travels from node to node until one recognizes it, which is a *search*. Searches normally skip
     /// a node behind a blocked path, because the packet would be lost there.
-    fn searches_blocked(&self, service: &Service<'_>, port: &ServicePort) -> bool {
+    fn also_searches_firewalled_nodes(&self, service: &Service<'_>, port: &ServicePort) -> bool {
         let mut blocked = port
             .endpoints
             .iter()

@@ -9,8 +9,8 @@
 //! For example, a UDP Service's only pod is replaced, and kube-proxy learns of the new pod first. It takes a client's
 //! flow and masquerades it. [`Cleanup::update`] then sees the new endpoint, and [`Cleanup::reclaim`] returns that flow.
 //!
-//! A *frontend* is a VIP with a protocol and a port. Its *step* is the way of its new flows: direct, masquerade or
-//! kube-proxy. Each [`Stale`] value selects conntrack entries to delete.
+//! A *frontend* is a VIP with a protocol and a port. Its *step* says how its new flows are forwarded: directly, with
+//! masquerading, or by kube-proxy. Each [`Stale`] value selects conntrack entries to delete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -30,10 +30,11 @@ const RECLAIM_AFTER: [Duration; 3] = [Duration::ZERO, Duration::from_secs(1), Du
 /// The rules that have just come into force.
 pub(crate) struct Applied<'a> {
     pub(crate) steering: Steering<'a>,
-    /// The frontends that are masqueraded or left to kube-proxy, because of a firewall, route or annotation.
+    /// The frontends that a firewall, route or annotation has *lowered* from direct forwarding, each with the step that
+    /// it uses instead: masquerade or kube-proxy.
     pub(crate) lowered: BTreeSet<(Frontend, Step)>,
-    /// The frontends that are normally left to kube-proxy, but are steered for now because kube-proxy would use a dead
-    /// node's pod. Their ports may list only the reachable endpoints.
+    /// The frontends that the proxy has temporarily *taken back* from kube-proxy, because kube-proxy would use a dead
+    /// node's pod. For these frontends, `steering` may list only the reachable endpoints.
     pub(crate) taken_back: &'a BTreeSet<Frontend>,
     /// The local endpoints that the rules avoid.
     pub(crate) failing: BTreeSet<SocketAddr>,

@@ -120,9 +120,9 @@ impl TrackingNodes {
             // The nodes that are filtered out below are still probed, so that their recovery is noticed.
             self.involved.extend(nodes.iter().chain(&audience));
 
-            // A firewall between the nodes would drop a search, so leave out the nodes behind one. `searches_blocked`
-            // marks the ports whose searches try those nodes anyway.
-            let searches_firewalled_nodes = port.searches_blocked;
+            // A firewall between the nodes would drop a search, so leave out the nodes behind one, unless this port's
+            // searches try them anyway.
+            let searches_firewalled_nodes = port.also_searches_firewalled_nodes;
             if !searches_firewalled_nodes {
                 nodes.retain(|node| !partition.blocked.contains_key(node));
             }
@@ -156,7 +156,7 @@ impl TrackingNodes {
         // An isolated peer has left its Services to kube-proxy because of a firewall between the nodes, and may have
         // removed their rules. It is only sure to have rules for a port whose annotation forces steering.
         let is_isolated = member.reports_isolation();
-        let is_steered_regardless = port.searches_blocked && !port.is_fallback();
+        let is_steered_regardless = port.also_searches_firewalled_nodes && !port.is_fallback();
         if is_isolated && !is_steered_regardless {
             return false;
         }

@@ -21,7 +21,7 @@ use crate::rules::plan::replies::Entry;
 
 const PROTOCOL: RouteProtocol = RouteProtocol::Other(251);
 
-/// The priorities of the routing rules, ahead of those of VPNs and of the main table. A `LOOKUP` rule selects a
+/// The priorities of the routing rules, ahead of the rules of VPNs and of the main table. A `LOOKUP` rule selects a
 /// gateway's table by the packet's mark, and a `SKIP` rule jumps over the lookups to `END`.
 const SKIP: u32 = 790;
 const LOOKUP: u32 = 791;

@@ -59,7 +59,8 @@ impl Targets {
         self.last
     }
 
-    /// Expires unused entries. The back end calls this whenever it renews the rules' permits, every 10 s.
+    /// Counts down each entry's lifetime, and removes the expired entries. The kernel back end calls this every 10 s,
+    /// when it renews the expiring set elements that keep the rules active.
     pub(super) fn age(&mut self) {
         self.known.retain(|_, target| {
             target.remaining -= 1;

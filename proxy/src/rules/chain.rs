@@ -6,6 +6,13 @@
 //!
 //! For example, a SYN passes `BeforeConntrack`, `Follow`, `Prerouting`, `Steer`, `Assign` and `FirstHop` on the VIP's
 //! owner. The pod's node takes it in `Keep`, and picks a pod in `Translate`.
+//!
+//! Some chains handle the proxies' own packets:
+//!
+//! - A *liveness probe* is a datagram that a peer's rules answer, which shows that the peer and its rules are there.
+//! - A *path probe* imitates a steered packet. It goes to a peer, whose rules send it back.
+//! - A *trial* is a set of probes that imitate a client on its way to a pod on this node.
+//! - A *proxy heartbeat* tells the rules that the sender's proxy is running.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -20,7 +27,7 @@ use crate::steering::{Frontend, Protocol};
 pub(crate) enum Chain {
     /// The ingress hook of the interface with this index.
     Ingress(u32),
-    /// Passes the proxies' probes to `Probed`.
+    /// Recognizes path probes and trials before conntrack sees them, and passes them to `Probed`.
     RawPrerouting,
     /// Handles the packets that need no conntrack entry, such as those of recorded flows.
     BeforeConntrack,
@@ -28,7 +35,7 @@ pub(crate) enum Chain {
     Prerouting,
     /// Does the DNAT to a local pod.
     Translate,
-    /// Notes that a probe has passed the node's firewall on its way to a pod on the host network.
+    /// Records that a trial's probe has passed the node's firewall on its way to a pod on the host network.
     AfterInput,
     /// Drops the packets from a BGP router that no Service has taken, which would otherwise loop.
     Forward,
@@ -52,19 +59,21 @@ pub(crate) enum Chain {
     MarkOwnReplies,
     /// Handles replies as they leave the node, and passes some to `Reply`.
     Postrouting,
-    /// Sends the peers' probes back.
+    /// Sends a peer's path probes and trials back to that peer, and passes this node's own probes to `Returned`.
     Probed,
-    /// Records this node's probes when they come back.
+    /// Records this node's path probes and trials when they come back.
     Returned,
-    /// Answers liveness probes, and records proxy heartbeats.
+    /// Handles packets to the proxy's probe port: answers liveness probes, and records proxy heartbeats.
     ProbePort,
-    /// Sends a LAN client's request through the BGP router, whose firewall must see both directions.
+    /// Redirects a request that came straight from a LAN client to the BGP router, whose firewall must see both
+    /// directions of the connection.
     FromLan,
-    /// Forwards a flow whose node is recorded.
+    /// Forwards a client's packet to the node that is recorded for its flow, if there is one.
     Follow,
-    /// Forwards a packet from the node where it entered.
+    /// Forwards a client's packet from the node where it entered the cluster to the selected node.
     FirstHop,
-    /// Lets a peer steer while this node's proxy does not serve.
+    /// Passes a client's packet to a peer whose proxy is running. Used while this node's proxy sends no heartbeats,
+    /// because this node's rules may then be outdated.
     Delegate,
     /// Handles a flow that this node does not track.
     Steer,
@@ -83,9 +92,11 @@ pub(crate) enum Chain {
     /// Lists a UDP flow that kube-proxy takes for lack of an endpoint. The proxy deletes its conntrack entry once an
     /// endpoint is back.
     Divert,
-    /// Checks the sender of an ICMP error about a liveness probe.
+    /// Drops an ICMP error about a liveness probe unless a node sent it. The proxy takes such an error to mean that the
+    /// probed peer has no rules.
     Refusal,
-    /// Tells the peers that a client on kube-proxy is still active.
+    /// Tells the pods' nodes that a client that has fallen back to kube-proxy is still active. They no longer see its
+    /// traffic, and would otherwise end its fallback.
     FallbackClient,
     /// Samples a flow that this node tracks.
     Known,
@@ -157,6 +168,7 @@ impl fmt::Display for Chain {
             Self::Learn => f.write_str("learn"),
             Self::Reply => f.write_str("replies"),
             Self::Gateway(number) => write!(f, "gateway-{number}"),
+            // No claim is involved: `claim_name` only formats an IP address without colons.
             Self::Node(node) => write!(f, "to-{}", claim_name(*node)),
             Self::Group(id) => write!(f, "group-{id:x}"),
             Self::NextInSearch(id) => write!(f, "holders-{id:x}"),
@@ -175,6 +187,7 @@ impl fmt::Display for Frontend {
             Protocol::Tcp => "tcp",
             Protocol::Udp => "udp",
         };
+        // This text becomes part of a chain's name. `claim_name` formats the VIP without colons.
         write!(f, "{}/{protocol}/{}", claim_name(self.vip), self.port)
     }
 }

@@ -106,7 +106,7 @@ impl Publisher {
         self.checks_addresses
     }
 
-    /// Whether the address check may send SYNs through this node. An older proxy would steer them like a client's,
+    /// Whether the address check may send SYNs through this node. An older proxy would steer them like client traffic,
     /// and mistake the missing answers for a blocked path.
     pub(super) fn checks_ports(&self) -> bool {
         !self.proxy.borrow().steers_checks()

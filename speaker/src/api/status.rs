@@ -88,7 +88,7 @@ impl Observed {
             return diagnosis_patch(diagnosis, self);
         }
         // Either no diagnosis is wanted, or a stored conflict must be removed first. Remove the conditions that
-        // speakers wrote, and keep the controller's.
+        // speakers wrote, and keep the controller's conditions.
         if !self.has_speaker_conditions() {
             return None;
         }

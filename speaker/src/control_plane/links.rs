@@ -30,6 +30,7 @@ pub(super) fn locate(
 ) -> Option<Link> {
     let links = Links {
         usable: &interfaces.usable,
+        // The subnets of links that are down. By default, their VIPs are not announced on other links.
         away: &interfaces.away,
     };
     let allowed: Vec<_> = allowed_interfaces(patterns, vip, links).into_iter().collect();
@@ -90,7 +91,8 @@ pub(super) fn faults(
         return faults;
     };
     let mut subnets = addresses(&link.interfaces, interfaces).filter(|own| own.addr() != vip);
-    // `keeping` finds a subnet's reserved addresses, such as its broadcast address.
+    // The VIP must be an ordinary host address in one of the link's subnets. `subnet::keeping` returns `Some` if the
+    // subnet reserves the VIP, for example as its broadcast address.
     let is_host_address = subnets.any(|own| own.contains(&vip) && subnet::keeping(own, vip).is_none());
     if !is_host_address {
         faults.push((Fault::AddressOffLink, format!("{vip}; {}", describe(interfaces))));

@@ -299,7 +299,7 @@ impl Table {
 ///
 /// - Untranslated ones, from packets that arrived while this node had no DNAT rule. NAT is decided at a flow's first
 ///   packet, so retransmissions and later connections from that port would stay untranslated too.
-/// - Those of closed connections. The client may since have connected to another owner from the same port. The rules
+/// - Entries of closed connections. The client may since have connected to another owner from the same port. The rules
 ///   relay or reset only unknown connections, and the old entry would make this one look known.
 fn forget_stale(vip: IpAddr) {
     let is_stale = |entry: &conntrack::Entry| {

@@ -1,7 +1,7 @@
 //! Builds the nftables rules with which this node treats packets for a control plane VIP.
 //!
 //! The VIP is translated to the node's own address rather than added to an interface. The kernel then never answers
-//! ARP for it, and neither the kubelet nor the CNI can mistake it for the node's.
+//! ARP for it, and neither the kubelet nor the CNI can mistake it for the node's own address.
 //!
 //! Besides that DNAT, the rules *relay*. After the VIP moves from n1 to n2, existing connections still end on n1, but
 //! their segments arrive at n2. n2's conntrack does not know them, so n2 copies them to n1. Once n2 stops relaying, it
@@ -365,8 +365,8 @@ impl Delivery {
         ]
     }
 
-    /// Resets the API connections that conntrack still translates to this node. The new owner resets those of other
-    /// hosts, but never sees the connections of this node and its pods.
+    /// Resets the API connections that conntrack still translates to this node. The new owner resets the connections of
+    /// other hosts, but never sees the connections of this node and its pods.
     fn evict(&self) -> Program {
         let rule = mid_stream(self.packets(Field::Destination, self.link.node_address));
         to_port(rule, self.ports.api_server)

@@ -47,7 +47,8 @@ impl KernelProbes {
     /// Sends the speaker's probes, and listens for their replies.
     pub(super) fn send(&mut self, speaker: &mut Speaker) {
         self.route_checks.send(speaker);
-        // Set the sockets' filters to the probed addresses before any reply can arrive.
+        // `hear_of` sets a socket's filter to accept frames about the probed addresses, the *subjects*. Do that before
+        // sending, so that no reply is filtered out.
         let subjects = Subjects::new(speaker.probed_addresses());
         for socket in &mut self.sockets {
             if let Err(error) = socket.hear_of(&subjects) {

@@ -1,5 +1,5 @@
 //! Safe wrappers for the system calls that `nix` and `socket2` do not cover. This is the only `unsafe` code in this
-//! crate. The rest of the product's is in `runtime/src/memory.rs`.
+//! crate. FerroLB's other `unsafe` code is in `runtime/src/memory.rs`.
 //!
 //! Each function wraps one call and holds no policy.
 
@@ -66,7 +66,7 @@ pub(super) fn receive(socket: &Socket, buffer: &mut [u8]) -> io::Result<(usize, 
     Ok((length, address))
 }
 
-/// Signs a TCP socket's segments to a host, and requires that host's to be signed (RFC 2385).
+/// Signs a TCP socket's segments to a host, and requires that host's segments to be signed (RFC 2385).
 pub(crate) fn set_md5_key(socket: &Socket, host: IpAddr, key: &[u8]) -> io::Result<()> {
     /// The kernel's `struct tcp_md5sig`.
     #[repr(C)]

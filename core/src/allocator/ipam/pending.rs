@@ -42,7 +42,8 @@ pub(crate) struct Join {
     pub(crate) terms: Arc<SharingSpec>,
     pub(crate) namespace: Arc<str>,
     pub(crate) need: FamilyNeed,
-    /// The requested or restricted pools.
+    /// The pools to search first: the requested pool, or else the *restricted* pools that admit the Service. A
+    /// restricted pool admits only certain Services.
     pub(crate) pools: Vec<PoolName>,
     /// Whether the open pools are searched next.
     pub(crate) then_open: bool,
@@ -150,7 +151,7 @@ impl PendingServices {
         found
     }
 
-    /// The sharing needs with a key.
+    /// The pending requests to share an address that have this sharing key.
     pub(super) fn joins(&self, key: &str) -> impl Iterator<Item = &Join> {
         self.joins_from(Some(key))
             .take_while(move |join| join.terms.key.as_deref() == Some(key))

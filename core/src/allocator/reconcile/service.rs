@@ -2,7 +2,11 @@
 //!
 //! When a Service stops being ours, as by changing to type ClusterIP, it needs *cleanup*: FerroLB's condition and
 //! annotation must be removed. The watch reports that change of type as a deletion, so only a direct read can tell the
-//! Service's state. A Service that has left the watch or now has another class is called *departed*.
+//! Service's state.
+//!
+//! A Service is tracked as *departed* while it needs such a read, or the read's result is still needed. That applies to
+//! a Service that has left the watch, and to a watched one that now has another load balancer class. A new version from
+//! the watch ends the tracking, and a release starts it again if necessary.
 //!
 //! A patch that timed out, or one from a previous leader, may still arrive at the API server. To *fence* it is to
 //! write the Service again, so that the delayed patch fails its version check.
@@ -11,6 +15,14 @@
 //! returns the patch that replaces the address in the status, and `finish` handles the response. Meanwhile the
 //! claim reconciler asks through [`ReleaseGate`] whether it may release .1. It may once .1 has left the status,
 //! and no delayed patch can put it back.
+//!
+//! A release has two phases. `may_begin_release` checks the condition above, and lets the claim become Releasing, which
+//! stops the announcements. The claim still names the Service until `may_end_release` confirms its cleanup.
+//!
+//! An Event is published only when a patch changes the condition that we last reported. `ServiceProgress::reported`
+//! saves that condition before a patch or another client's edit replaces it. After a successful patch, `finish` takes
+//! the saved condition and compares it with the new one. If another client has already overwritten the new one,
+//! `record_write` saves that in turn.
 //!
 //! A *revert* is another client's change that undoes one of our patches.
 
@@ -56,8 +68,9 @@ pub(crate) struct ServiceReconciler {
 pub(crate) struct Written {
     /// The fields that another client changed after our patch, if the watch delivered that change before the response.
     overwritten: Fields,
-    /// The condition that we wrote. It is set only if another client has changed the condition since. Restoring ours
-    /// then publishes no second Event. `Some(None)` means that we removed the condition.
+    /// The next value of `ServiceProgress::reported`. If another client has changed the condition since our patch, this
+    /// is the condition that we wrote, so that restoring it publishes no second Event. Otherwise it is `None`.
+    /// `Some(None)` means that we removed the condition.
     reported: Option<Option<Box<Condition>>>,
 }
 
@@ -179,7 +192,8 @@ impl ServiceReconciler {
         table: &AddressTable,
         queue: &mut WorkQueue,
     ) {
-        // A Service in the watch no longer counts as departed, but its cleanup may be unfinished.
+        // This version replaces the result of any direct read, so stop tracking the Service as departed. Its cleanup
+        // may be unfinished.
         let is_cleanup_unconfirmed = self.departed.forget(&after.key, table, queue);
         let progress = self.progress.get_or_default(&after.key);
         match before {
@@ -307,10 +321,10 @@ impl ReleaseGate for ServiceReconciler {
                 }
                 !must_fence
             }
-            // The Service has another class now, but may still have the address from us.
+            // The Service is in the watch with another class, and its status may still have the address from us.
             Some((entry, progress)) if progress.may_have_published(entry, address) => false,
-            // The Service is missing from the watch, or has another class and is not patched. Only a direct read can
-            // rule out that the watch lags and the Service is ours again.
+            // The Service is departed: it is missing from the watch, or has another class and no longer has the address
+            // from us. Only a direct read can rule out that the watch lags and the Service is ours again.
             Some(_) | None => match self.departed.track(key, cx.queue) {
                 // The Service is deleted or no longer ours.
                 Lookup::Gone | Lookup::Clean | Lookup::NeedsCleanup(_) => true,

@@ -3,8 +3,8 @@
 //! For example, a firewall drops all gossip, and both n1 and n2 take a VIP:
 //!
 //! 1. Each sees the other's gratuitous ARP. It *probes* the VIP with an ARP request, and gets the other's reply.
-//! 2. They cannot run the election, but both can compute a hash of the VIP and each node's name. n1's is lower, and
-//!    wins.
+//! 2. They cannot run the election, but both can compute a hash of the VIP and each node's name. n1's hash is lower,
+//!    and wins.
 //! 3. n2 *yields* the link: it is silent there until n1 stops answering or gossip returns. n2 still tells its own
 //!    peers that it is the owner, so that they do not take over.
 //!

@@ -42,7 +42,7 @@ use crate::time::Time;
 /// The slot of a former owner's demoted record. It loses to every regular record of the same epoch.
 const DEMOTED_SLOT: u8 = LAST_SLOT + 1;
 
-/// The slot of any other node's demoted record. It also loses to the former owner's.
+/// The slot of any other node's demoted record. It also loses to the former owner's demoted record.
 const DEMOTED_SUCCESSOR_SLOT: u8 = DEMOTED_SLOT + 1;
 
 /// The epochs that the former owner adds when two nodes meet again. The peer's takeover added one.

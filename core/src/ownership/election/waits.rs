@@ -189,10 +189,9 @@ impl Waits {
     /// Whether this speaker, at its exit, leaves a VIP to the next speaker on its node instead of handing it over. The
     /// kernel keeps forwarding the VIP's connections meanwhile, whereas a move would break them.
     pub(crate) fn keeps_across_restart(&self, vip: IpAddr, candidates: Candidates<'_>) -> bool {
-        // `belongs_on` holds if only this node has a serving pod, and the user prefers no other node.
         self.auto_since.is_some()
             && !candidates.is_steered(vip)
-            && candidates.belongs_on(vip, candidates.local())
+            && candidates.is_preferred_with_all_pods(vip, candidates.local())
     }
 
     /// How long an unowned VIP waits for its former owner. The deadline may have passed already.

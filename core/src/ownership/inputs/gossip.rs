@@ -85,6 +85,7 @@ impl Ownership {
             Message::HigherFloors(epochs) => self.on_highest_epochs(&epochs),
             Message::Offers(offers) => self.on_offers(now, from, &offers),
             Message::Refusals(refusals) => self.on_refusals(now, from, &refusals),
+            // `table` is the final version of the peer's records, which shows whether this node has missed changes.
             Message::Leave { table } => {
                 // The peer exits on purpose, so its silence will be no sign that this node is cut off.
                 self.isolation.note_leave();
@@ -136,8 +137,9 @@ impl Ownership {
         let contact = Contact::new(node, boot, &self.peers);
         let owned = self.vips.all_owned().iter().copied();
         match self.isolation.note_contact(now, &mut self.timers, contact, owned) {
-            // A node that was cut off briefly publishes the VIPs that it took at their previous epochs, so that the
-            // owners that kept serving win. That period starts or ends for these VIPs.
+            // After an isolation, this node *demotes* its records for a short time: it publishes the VIPs that it took
+            // alone at their previous epochs, so that the owners that kept serving win. The demotion of these VIPs has
+            // just started or ended, which changes the epochs to publish.
             Verdict::Republish(vips) => {
                 for vip in vips {
                     self.transitions().publish_owned(vip);
@@ -213,6 +215,8 @@ impl Ownership {
     /// Requests the peer's state that this node lacks, and sends the state that the peer lacks.
     fn on_digest(&mut self, now: Time, from: &NodeName, digest: Digest) {
         if let Some(peer) = self.peers.get_mut(from) {
+            // `digest.table` is the version of the peer's own records. `digest.have`, below, acknowledges the versions
+            // that the peer has received from this node.
             peer.receive_digest(now, digest.table);
             self.replicator
                 .request_missing(now, from, digest, peer.received());
@@ -250,11 +254,13 @@ impl Ownership {
         let Some(peer) = self.peers.get_mut(from) else {
             return;
         };
-        // The ranking of unowned VIPs depends on which VIPs the peers have only just taken. Records from the initial
-        // sync or a stall's backlog can be of any age, and do not count.
+        // The election ranks a former owner's VIPs as one batch, including the VIPs that peers have only just taken, so
+        // it must know which takeovers are recent. A record can be of any age if it arrives in the initial sync, or was
+        // queued while this process stalled. Such a record does not count as recent.
         let is_recent = peer.was_synced() && !self.lifecycle.is_resuming();
         for entry in peer.receive_changes(now, changes) {
             let vip = entry.vip;
+            // `standing` says whether the peer owns the VIP. If it does, `is_held` is true.
             let state = entry.standing;
             if is_recent && state.is_held() {
                 self.takeovers.note_taken(now, vip);

@@ -27,7 +27,7 @@ use crate::util::small::SmallSet;
 /// How long a tombstone lasts while this speaker's working watches still show the claim.
 ///
 /// A watch that hangs is restarted after about a minute, so lag cannot explain a claim that stays for longer. The claim
-/// must really exist: restoring etcd from a backup makes resource versions go backward, below the tombstone's.
+/// must really exist: restoring etcd from a backup makes resource versions go backward, below the tombstone's version.
 const TOMBSTONE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The claim version that gossip carries when there is no tombstone.

@@ -1,4 +1,4 @@
-//! Finds the faults of speakers that have no NodeState, such as those of older releases, in their logs.
+//! Finds the faults of speakers that have no NodeState, such as speakers of older releases, in their logs.
 //!
 //! Lines are matched by the stable `event` field.
 //!

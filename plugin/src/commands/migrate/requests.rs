@@ -36,8 +36,8 @@ pub(super) fn addresses(service: &Service) -> Vec<IpAddr> {
     addresses
 }
 
-/// Checks the requests and sharing keys of the product's Services, which `is_served` tells from those of other load
-/// balancers.
+/// Checks the requests and sharing keys of the product's Services, which `is_served` tells from the Services of other
+/// load balancers.
 pub(super) fn check(snapshot: &Snapshot, is_served: impl Fn(&Service) -> bool) -> Vec<Finding> {
     let services: Vec<_> = snapshot
         .services

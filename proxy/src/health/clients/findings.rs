@@ -1,14 +1,19 @@
 //! Converts a [`Finding`] to the format of the proxy's Lease, and back.
 //!
-//! A finding says which clients of a Service an obstacle, such as a firewall or a route, keeps from this node's pods.
-//! The peers read it to apply the same fallback. A restarted proxy reads its own, so that the fallback stays in force.
+//! An *obstacle* is a firewall or route that keeps clients from this node's pods. A *finding* lists the clients of one
+//! Service that an obstacle blocks. The peers read it from the Lease to apply the same fallback. A restarted proxy
+//! reads its own Lease, so that the fallback stays in force.
 //!
-//! The Lease lists each blocked client with the *step* that serves it: masquerade or kube-proxy. It describes one of
-//! them in full, as the example. Peers send probes from that client's address, to learn whether they have the same
-//! obstacle.
+//! The Lease's entry for a Service has up to three kinds of client:
 //!
-//! The Lease can also name a client that this node serves. Say that n2 blocks client A, and knows no other client. n1
-//! publishes B, and n2 sends probes from B's address. If they pass, only A falls back, and not the whole Service.
+//! - `steps` lists each blocked client with its *step*, the fallback that serves it: masquerade or kube-proxy.
+//! - `obstacle` describes one blocked client in full, the *example client*. Peers send probes from its address, to
+//!   learn whether they have the same obstacle.
+//! - `served` names one client that this node's pods have answered.
+//!
+//! For example, n2 blocks client A and knows no other client, so it cannot tell whether it blocks them all. n1
+//! publishes client B as served, and n2 sends probes from B's address. If they pass, only A falls back, and not the
+//! whole Service.
 //!
 //! A [`Subject`] is a client's address together with the *frontend* (VIP, protocol and port) that it uses.
 
@@ -67,8 +72,12 @@ impl<'a> Published<'a> {
         })
     }
 
-    /// How widely the obstacle applies: to all clients, or to all that the node has tested (`spares_none` in the
-    /// Lease). `None` if it may affect only the listed clients.
+    /// How widely the obstacle applies:
+    ///
+    /// - `All`: every client counts as blocked.
+    /// - `KnownClients`: no client is known to reach the pods directly, but an unknown one might. The Lease calls this
+    ///   `spares_none`.
+    /// - `None`: the obstacle may affect only the listed clients.
     fn extent(self) -> Option<Extent> {
         if self.general.is_some() {
             return Some(Extent::All);
@@ -101,6 +110,7 @@ pub(crate) fn describe(uid: &str, finding: Option<&Finding>, served: Option<Subj
             report.obstacle = Some(Obstacle::new(step, cause, finding.subject.client, server, is_udp));
         }
         report.steps.clone_from(&finding.clients);
+        // With either extent, `All` or `KnownClients`, no client is known to reach the pods directly.
         report.spares_none = finding.extent.is_some();
     }
     Some(report)

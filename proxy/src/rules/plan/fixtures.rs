@@ -71,7 +71,7 @@ pub(crate) fn port(family: Family, service: usize, pods: &[usize]) -> ServicePor
         service: service.to_string(),
         step: Step::Direct,
         client_steps: [].into(),
-        searches_blocked: false,
+        also_searches_firewalled_nodes: false,
         tracking_nodes: Vec::from_iter(
             (0..pods.len())
                 .filter(|node| pods[*node] > 0)

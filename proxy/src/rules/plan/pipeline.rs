@@ -135,7 +135,7 @@ fn prerouting(forwarding: Forwarding) -> Vec<Rule> {
         // A search has found its connection here. A notice spares the next segments the search.
         //
         // A stale ESTABLISHED conntrack entry matches too, so its client gets no reset. The proxy does not delete
-        // such an entry, because it looks like that of an idle connection.
+        // such an entry, because it looks like the entry of an idle connection.
         vec![
             IN_SEARCH,
             Tracked,

@@ -49,7 +49,8 @@ impl ProxyReport {
         let forwarding = Forwarding::from_lease(&lease);
         let steered = steered_services(&lease).into();
         let details = Details::from_lease(&lease).unwrap_or_default();
-        // A proxy that has rules on some interface steers the check's SYNs, unless it says that it skips them.
+        // The address check's SYNs should be left to kube-proxy. An older proxy does not set `skips_checks`, and steers
+        // them like client traffic if it has rules on any interface.
         let steers_checks = Family::ALL
             .map(|family| details.family(family))
             .iter()
@@ -114,9 +115,10 @@ fn steered_services(lease: &Lease) -> Protection {
             continue;
         };
         let details = details.family(family);
-        // A Service can fall back in two ways. First, `fallbacks` lists the Services that the proxy does not steer at
-        // all. One without endpoints still counts as steered, because it has no connections to lose. Second, a blocked
-        // path makes a Service step down to masquerading, which still steers, or to kube-proxy.
+        // A Service counts as steered unless one of these applies:
+        // - `fallbacks` lists it as left to kube-proxy. `NoEndpoints` is exempt, because such a Service has no
+        //   connections to lose.
+        // - `step_down` says that it has fallen back to kube-proxy. The milder fallback, masquerading, still steers.
         let is_steered = |service: &str| {
             matches!(fallbacks.get(service), None | Some(Fallback::NoEndpoints))
                 && details

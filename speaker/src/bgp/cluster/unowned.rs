@@ -1,8 +1,16 @@
 //! Adjusts the election's diagnoses of unowned VIPs, so that they also tell whether BGP advertises the VIP.
 //!
-//! A *diagnosis* is a claim's `Announced` condition, which says why no node announces the VIP. The election knows
-//! only layer 2, but a claim that also uses BGP has one reason for both modes. The first combined reason is
-//! reported at once, and a later change only after it has lasted for [`DELAY`].
+//! A *diagnosis* is a claim's `Announced` condition, which says why no node announces the VIP. The election knows only
+//! layer 2, but a claim that also uses BGP has one reason for both modes. The controller takes `NoLocalEndpoint` and
+//! `NoEligibleNode` to mean that BGP has no routes either, and any other reason to mean that a speaker with a session
+//! advertises the VIP.
+//!
+//! The *combined reason* is the election's reason, unless that would mislead the controller:
+//!
+//! - If it implies routes, but all speakers withhold the VIP, their reason for withholding replaces it.
+//! - If it implies no routes, but a node advertises the VIP, the reason why that node cannot own it replaces it.
+//!
+//! The first combined reason is reported at once, and a later change only after it has lasted for [`DELAY`].
 //!
 //! For example, the election reports `NoInterface` for a VIP that BGP advertises. If the nodes with a session then
 //! become ineligible, this module reports `NoEligibleNode` 5 s later, which tells the controller that the routes
@@ -96,8 +104,10 @@ impl Entry {
 
         let mut condition = Condition::clone(&self.layer2);
         if is_revision {
-            // The writer replaces a stored diagnosis only by one with a later `since`. The revision is backdated to
-            // when its reason began to apply, so that the election's next diagnosis is later still.
+            // The status writer replaces a stored diagnosis only by one with a later `since`, in whole seconds. The
+            // revision must therefore be at least 1 s later than the election's diagnosis that it revises. It must also
+            // be earlier than the election's next diagnosis, so it is backdated by `DELAY`, to when its reason began to
+            // apply.
             let Timestamp(wall) = timestamp(&Time(clock::timestamp()));
             let Timestamp(layer2_since) = condition.since;
             let applies_since = wall - DELAY.as_secs().cast_signed();

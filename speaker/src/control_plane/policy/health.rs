@@ -100,8 +100,8 @@ enum State {
     Draining { until: Time },
     /// The owner yields its VIPs, and still holds new connections back.
     HandingOver { until: Time },
-    /// The initial state, and that of a failed non-owner while no peer is healthy. Unlike in `NoSuccessor`, the node
-    /// would give up a VIP without delay.
+    /// The initial state, and the state of a failed non-owner while no peer is healthy. Unlike in `NoSuccessor`, the
+    /// node would give up a VIP without delay.
     #[default]
     Unhealthy,
     /// This non-owner is unhealthy, and a peer is healthy. The node may have connections from its time as the owner,

@@ -39,7 +39,13 @@ pub(super) struct Move {
 impl Ipam {
     /// The move that a blocked Service waits for. `chosen` has the targets of a Service that requests only a pool.
     ///
-    /// Returns `None` if the Service would still be refused after the other holders have left and its quota has room.
+    /// Returns `None` if a swap cannot help the Service. The checks run in this order:
+    ///
+    /// 1. The Service has a valid request, and targets in a pool that it may use.
+    /// 2. The targets complete its IP families, with at most one per family, and the pool can allocate them.
+    /// 3. The Service is currently refused, and only holders or a quota keep it from the targets.
+    /// 4. No rival Service waits for a target.
+    /// 5. A holder or the quota is in fact in the way.
     pub(super) fn move_of(&self, key: &ServiceKey, chosen: Option<Vec<IpAddr>>) -> Option<Move> {
         let table = &self.table;
         let entry = self.services.get(key)?;
@@ -83,10 +89,12 @@ impl Ipam {
         if has_two_of_one_family || !targets.iter().all(|target| pool_addresses.can_allocate(*target)) {
             return None;
         }
-        // A decision checks the quota last, so this refusal means that the addresses are available.
+        // A decision checks the quota last, so `QuotaExceeded` means that the requested or reserved addresses are
+        // available. It says nothing about chosen targets.
         let refusal = entry.decision.refusal.as_ref()?;
         let lacks_only_quota = !is_chosen && refusal.reason == Refused::QuotaExceeded;
         let mut blockers = Vec::new();
+        // Collect the holders of each new target. Give up if a target has another obstacle, or a rival waits for it.
         for address in targets.iter().filter(|address| !held.contains_key(*address)) {
             if !lacks_only_quota && self.has_other_obstacle(key, *address) {
                 return None;
@@ -122,7 +130,8 @@ impl Ipam {
         let conflicts = |other: &ServiceKey| other != key && !self.may_share(entry, other, pool);
         let state = table.get(address);
         // A swap releases this Service's address first. If a third Service also waits for the target, it could get the
-        // target, and leave this Service with no address.
+        // target, and leave this Service with no address. That Service is a *rival*, unless it can share the target
+        // with this one, or a reservation excludes it from the target.
         let is_rival = |other: &ServiceKey| {
             conflicts(other) && state.is_none_or(|state| !state.is_reserved_for_others(other))
         };
@@ -157,8 +166,11 @@ impl Ipam {
         let table = &self.table;
         let is_in_any_service_status = table.in_status().contains(address);
         let is_unavailable = match table.get(address) {
+            // The allocator has no state for the address, but a Service may still have it in its status.
             None => is_in_any_service_status,
+            // The address is reserved for other Services, or a host outside the cluster uses it.
             Some(state) if state.is_reserved_for_others(key) || state.is_in_use_elsewhere() => true,
+            // An unused reservation is available, unless a status has the address or its pool is missing or wrong.
             Some(state) if state.is_idle_reservation() => {
                 is_in_any_service_status || reservation_pool(table, address).is_err()
             }

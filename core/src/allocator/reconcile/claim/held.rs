@@ -38,6 +38,7 @@ pub(super) fn spec(
         .map(|claim| claim.spec.reserved_for.clone())
         .unwrap_or_default();
     let pool_detects_conflicts = ipam.pools().detects_conflicts(pool);
+    // A claim without a state, such as an unused reservation, is not allocated yet, and is treated like a new claim.
     let allocated_claim = claim.filter(|claim| claim.spec.state.is_some());
     let detects_conflicts = match allocated_claim {
         // The user overrides a conflict by disabling detection in the pool.

@@ -217,7 +217,10 @@ impl UnownedVip<'_> {
         if self.peer.has_reachable_pods {
             return false;
         }
-        let has_all_pods = || self.candidates.belongs_on(self.vip, self.former.node);
+        let has_all_pods = || {
+            self.candidates
+                .is_preferred_with_all_pods(self.vip, self.former.node)
+        };
         match self.former.departure {
             Departure::Unobserved | Departure::Down | Departure::Unplugged => {
                 self.trusts_pod_list() && has_all_pods()

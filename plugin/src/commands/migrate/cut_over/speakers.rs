@@ -27,7 +27,7 @@ pub(super) enum Speakers {
 }
 
 impl Speakers {
-    /// Reads the state of the speakers, and waits while they are stopping. `namespace` is MetalLB's.
+    /// Reads the state of the speakers, and waits while they are stopping. `namespace` is MetalLB's namespace.
     pub(super) async fn read(client: &Client, namespace: &str, wait: Wait) -> Result<Self> {
         let started = Instant::now();
         loop {
@@ -67,7 +67,7 @@ impl Speakers {
                 commands.push(stop_command(&workload));
             }
         }
-        // A DaemonSet's status does not tell when its pods have exited, so look at the pods. Skip those of
+        // A DaemonSet's status does not tell when its pods have exited, so look at the pods. Skip the pods of
         // Deployments: frr-k8s has some that use its image but hold no sessions.
         let is_daemon = |pod: &Pod| {
             pod.owner_references()

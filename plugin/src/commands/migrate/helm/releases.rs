@@ -15,7 +15,8 @@ pub(super) struct Release<'a> {
     pub(super) origin: &'a Manifest,
     /// The chart's name or URL. `None` if the input does not name it.
     pub(super) chart: Option<&'a str>,
-    /// Names that hint at the chart.
+    /// The release's name, followed by its chart reference or source path if it has one. It may be empty. If `chart` is
+    /// `None`, this text is searched for the load balancer's name instead.
     pub(super) name: String,
     pub(super) layers: Vec<Layer<'a>>,
 }

@@ -26,7 +26,7 @@ use crate::health::evidence::{Evidence, Outcome, Scope};
 const SUSPICION_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The time without traffic after which a client's trials stop. Its verdict may then be evicted to make room for
-/// another client's.
+/// another client's verdict.
 const IDLE_AFTER: Duration = Duration::from_secs(60);
 
 /// The time without traffic after which a client's verdict ends. It is long, because finding the obstacle again would
