@@ -288,5 +288,22 @@ kubectl get addresspool/own addresspool/following nodestate/n2 -o json |
 kubectl delete addresspool own following
 slaac del a 0
 slaac del b 0
+
+# A NodeState with a failed address check and a wait. The pods refuse this Service's port, and its selector then leaves
+# the owner's pod, which keeps running.
+service closed 80 'ferrolb.io/datapath: "false"'
+kubectl patch service closed --type=json -p '[{"op": "replace", "path": "/spec/ports/0/targetPort", "value": 9}]'
+wait_for service/closed '{.status.loadBalancer.ingress[0].ip}'
+vip=$(kubectl get service closed -o jsonpath='{.status.loadBalancer.ingress[0].ip}')
+wait_for "addressclaim/$vip" '{.status.owner.node}'
+owner=$(kubectl get addressclaim "$vip" -o jsonpath='{.status.owner.node}')
+wait_for "nodestate/$owner" "{..checks[?(@.address==\"$vip\")].reason}"
+kubectl label pods -l app=web --field-selector "spec.nodeName!=$owner" color=green
+kubectl patch service closed -p '{"spec": {"selector": {"color": "green"}}}'
+wait_for "nodestate/$owner" "{..waits[?(@.address==\"$vip\")].reason}"
+wait_for "nodestate/$owner" "{..checks[?(@.address==\"$vip\")].reason}"
+kubectl get nodestate "$owner" -o json | jq '[.]' > checks-and-waits.json
+kubectl delete service closed
+
 # The proxies' packets are recorded next, so they must use n3 again.
 sleep 30

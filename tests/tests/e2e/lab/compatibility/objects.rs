@@ -47,10 +47,11 @@ fn check_deserialization(release: &Release) -> Result<()> {
     objects.retain(|object| object["apiVersion"] != "v1");
     ensure!(!objects.is_empty(), "objects.json has no custom resources");
     // Their status depends on the network, so the programs do not run on them.
-    if release.has("network-changes") {
-        objects.extend(serde_json::from_str::<Vec<Value>>(
-            &release.read("network-changes.json")?,
-        )?);
+    for part in ["network-changes", "checks-and-waits"] {
+        if release.has(part) {
+            let text = release.read(&format!("{part}.json"))?;
+            objects.extend(serde_json::from_str::<Vec<Value>>(&text)?);
+        }
     }
     for object in objects.into_iter().chain(node_states(release)?) {
         let parsed = match object["kind"].as_str() {
