@@ -55,8 +55,17 @@ pub(crate) fn of_failure(
     }
 
     let mut message = format!("{}.", diagnosis.symptom());
-    if !avoids_node(reason) {
+    if reason == Reason::PartlyForwarded {
         return Some(Finding::new(reason, object, message).with_fix(diagnosis.fix()));
+    }
+    if !avoids_node(reason) {
+        // A newer speaker may reuse another reason code, whose usual fix need not apply here.
+        return Some(Finding::reported(
+            reason.severity(),
+            &check.reason,
+            object,
+            message,
+        ));
     }
     // The failure is only a warning while another node serves the address.
     let other_owner = snapshot.owner(address).filter(|owner| *owner != node);
