@@ -31,6 +31,8 @@ fn annotation_keys_still_exist() -> Result<()> {
         annotation::POOL_LABEL,
         annotation::SERVICE_ANNOUNCED,
         annotation::ADVERTISED_EXTERNALLY,
+        annotation::HAS_SOURCE_RANGES,
+        annotation::HAS_SESSION_AFFINITY,
         control_plane::ADDRESSES_ANNOTATION,
         datapath::ANNOTATION,
         datapath::CONDITION,
