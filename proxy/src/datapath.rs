@@ -232,7 +232,7 @@ impl<B: Backend> Datapath<B> {
         if is_check_due {
             needs_sync |= self.check_rules_and_host(cluster, now);
         }
-        // Delete the conntrack entries of the flows that an obstacle blocks, so that their next packets are steered anew.
+        // Delete the conntrack entries of the flows that an obstacle blocks, so that their next packets are steered again.
         let blocked_flows = self.health.take_stale(now);
         self.backend.forget(blocked_flows);
         needs_sync |= self.flows.tick(now, &mut self.backend);

@@ -80,7 +80,7 @@ pub(super) fn judge(probes: &ProbeSet, batch: &Batch) -> Evidence {
 /// Whether retransmissions may hide an unreachable pod.
 ///
 /// Suppose that this node has no route to one of two pods, and drops the SYNs for it. Each retransmitted SYN selects
-/// a pod anew, so the connections succeed in the end. A single retransmitted connection is tolerated.
+/// a pod again, so the connections succeed in the end. A single retransmitted connection is tolerated.
 fn has_suspicious_retries(probes: &ProbeSet, batch: &Batch) -> bool {
     probes.has_several_pods
         && batch

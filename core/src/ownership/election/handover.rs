@@ -110,7 +110,7 @@ impl Handovers {
     fn is_justified(&self, offer: &Offer, from: &NodeName, vips: &Vips, candidates: Candidates<'_>) -> bool {
         let vip = offer.vip;
         let local = candidates.local();
-        // `preference` ranks nodes by the user's wishes alone. `priority` also breaks ties by their pods.
+        // `preference` ranks nodes by the user's settings alone. `priority` also breaks ties by their pods.
         match offer.reason {
             MoveReason::Requested if self.trusts_requests => true,
             MoveReason::Requested => candidates.preference(vip, local) > candidates.preference(vip, from),
