@@ -56,7 +56,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// A version such as `0.7.0-build.20270102173000`.
+/// A version such as `0.8.0-build.20270102173000`.
 ///
 /// The time is a pre-release identifier, because SemVer does not order by build metadata, and neither an OCI tag nor
 /// a label value can contain its `+`. The chart reads the leading numbers to choose the update strategy, and
