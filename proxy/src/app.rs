@@ -94,6 +94,8 @@ pub(crate) async fn run(args: Args) -> Result<()> {
         rules_readiness: readiness.guard("first sync"),
         fallback_readiness: readiness.guard("fallback"),
     };
+    // Even the first answer of `/readyz` needs the restart notice, or a starting speaker would take it for a fault.
+    proxy.publish_health();
     let mut supervisor = serve(&args, registry, readiness).await?;
     let leases = kube::Api::namespaced(client.clone(), &args.client.namespace);
     supervisor.spawn(

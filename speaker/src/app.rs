@@ -25,6 +25,7 @@ use anyhow::{Context, anyhow};
 use ferrolb_core::membership::Keys;
 use ferrolb_core::wire::gossip::{ETHER_TYPE_CONTROL_PLANE, ETHER_TYPE_GOSSIP};
 use ferrolb_runtime::admin;
+use ferrolb_runtime::latest;
 use ferrolb_runtime::logging;
 use ferrolb_runtime::rollout::{self, OldPod};
 use ferrolb_runtime::shutdown::{self, Shutdown};
@@ -303,17 +304,23 @@ fn start<S: Source>(
             "key file",
             async move { match key_file.follow(key_sender).await {} },
         );
+        let checks_health = settings.proxy_health_url.is_some();
+        let mut health = is_unhealthy.subscribe();
         if let Some(url) = settings.proxy_health_url {
-            let mut health = is_unhealthy.subscribe();
             supervisor.spawn(
                 "proxy health",
                 async move { match url.follow(is_unhealthy).await {} },
             );
-            // Wait for the first result. A node that has just booted would otherwise count as healthy, and could
-            // take VIPs that it cannot serve.
-            health.changed().await.context("the health check exited")?;
         }
-        supervisor.spawn("netlink", async move { match netlink::run(interfaces).await {} });
+        supervisor.spawn("netlink", async move {
+            // The election starts once it has the interfaces, so withhold them until the first health result. A node
+            // that has just booted would otherwise count as healthy, and could take VIPs that it cannot serve. Gossip
+            // runs meanwhile, so that the peers keep waiting for this speaker.
+            if checks_health {
+                latest::changed(&mut health).await;
+            }
+            match netlink::run(interfaces).await {}
+        });
         supervisor.spawn("announcer", async move { match announcer.run().await {} });
         // A separate task, so that each datagram does not also poll the futures below.
         let protocol = tokio::spawn(protocol::run(gossip, frames, protocol));

@@ -27,6 +27,10 @@ use self::tracker::{Check, Tracker};
 
 /// The polling interval and request timeout.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// The timeout of a starting speaker's first request. A busy node can take seconds to answer.
+const FIRST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a starting speaker retries a closed port. An upgrade can replace the proxy at the same moment.
+const FIRST_RETRY_PERIOD: Duration = Duration::from_secs(2);
 /// Unless this header is `false`, Cilium fails the check while it cannot reach the API server.
 const REQUIRE_API_HEADER: &str = "require-k8s-connectivity";
 /// The endpoint of `ferrolb-proxy`, which only tells whether the rules have been installed.
@@ -66,7 +70,11 @@ impl ProxyHealthUrl {
         let mut trackers: Vec<Tracker> = urls.iter().map(|_| Tracker::default()).collect();
         let mut is_first = true;
         loop {
-            let checks = join_all(urls.iter().map(|url| check(&client, url))).await;
+            let checks = if is_first {
+                join_all(urls.iter().map(|url| first_check(&client, url))).await
+            } else {
+                join_all(urls.iter().map(|url| check(&client, url, INTERVAL))).await
+            };
             let mut failing = None;
             for ((url, tracker), (check, error)) in urls.iter().zip(&mut trackers).zip(checks) {
                 let is_failing = tracker.record(Instant::now(), check);
@@ -100,8 +108,25 @@ impl ProxyHealthUrl {
     }
 }
 
+/// Like [`check`], but waits longer for an answer. No earlier result can excuse a failure of the first check, so that
+/// failure alone would move the VIPs that wait for this speaker.
+async fn first_check(client: &Client<HttpConnector, Empty<Bytes>>, url: &Uri) -> (Check, Option<String>) {
+    let retry_until = Instant::now() + FIRST_RETRY_PERIOD;
+    loop {
+        let (result, error) = check(client, url, FIRST_TIMEOUT).await;
+        if result != Check::Closed || retry_until <= Instant::now() {
+            return (result, error);
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
 /// Requests one health endpoint. Returns the result, and the error to log unless it passed.
-async fn check(client: &Client<HttpConnector, Empty<Bytes>>, url: &Uri) -> (Check, Option<String>) {
+async fn check(
+    client: &Client<HttpConnector, Empty<Bytes>>,
+    url: &Uri,
+    limit: Duration,
+) -> (Check, Option<String>) {
     let mut request = Request::new(Empty::new());
     *request.uri_mut() = url.clone();
     let headers = request.headers_mut();
@@ -114,20 +139,21 @@ async fn check(client: &Client<HttpConnector, Empty<Bytes>>, url: &Uri) -> (Chec
     } else {
         Check::Failed
     };
-    match timeout(INTERVAL, client.request(request)).await {
+    match timeout(limit, client.request(request)).await {
         Ok(Ok(answer)) if answer.status().is_success() => (Check::Passed, None),
         Ok(Ok(answer)) => {
             let status = answer.status().to_string();
-            (classify_failure(answer.into_body()).await, Some(status))
+            let result = timeout(limit, classify_failure(answer.into_body())).await;
+            (result.unwrap_or(on_timeout), Some(status))
         }
         Ok(Err(error)) => (Check::Closed, Some(error.to_string())),
-        Err(_) => (on_timeout, Some(format!("no answer within {INTERVAL:?}"))),
+        Err(_) => (on_timeout, Some(format!("no answer within {limit:?}"))),
     }
 }
 
 /// Reads from the page of a failed check whether the proxy is only restarting.
 async fn classify_failure(page: Incoming) -> Check {
-    let Ok(Ok(page)) = timeout(INTERVAL, Limited::new(page, MAX_PAGE).collect()).await else {
+    let Ok(page) = Limited::new(page, MAX_PAGE).collect().await else {
         return Check::Failed;
     };
     if String::from_utf8_lossy(&page.to_bytes()).contains(RESTART_NOTICE) {
@@ -155,7 +181,7 @@ impl FromStr for ProxyHealthUrl {
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;
 
@@ -190,13 +216,66 @@ mod tests {
         }
     }
 
+    /// A socket that refuses connections until it listens, and its URL.
+    fn closed_port() -> (TcpSocket, ProxyHealthUrl) {
+        let socket = TcpSocket::new_v4().expect("a socket");
+        socket.bind(([127, 0, 0, 1], 0).into()).expect("a free port");
+        let url = format!("http://{}/healthz", socket.local_addr().expect("it is bound"));
+        (socket, url.parse().expect("a URL"))
+    }
+
+    async fn is_unhealthy_at_first(url: ProxyHealthUrl) -> bool {
+        let (sender, mut receiver) = watch::channel(false);
+        tokio::spawn(url.follow(sender));
+        receiver.changed().await.expect("a first result");
+        *receiver.borrow()
+    }
+
+    #[tokio::test]
+    async fn first_result_waits_for_a_slow_proxy() {
+        let (socket, url) = closed_port();
+        let listener = socket.listen(8).expect("it is bound");
+        let proxy = async move {
+            sleep(2 * INTERVAL).await;
+            answer(listener, &["200 OK"]).await;
+        };
+        tokio::select! {
+            () = proxy => panic!("the proxy answers forever"),
+            is_unhealthy = is_unhealthy_at_first(url) => assert!(!is_unhealthy),
+        }
+    }
+
+    #[tokio::test]
+    async fn first_result_waits_for_a_proxy_that_is_being_replaced() {
+        let (socket, url) = closed_port();
+        let proxy = async move {
+            sleep(INTERVAL).await;
+            answer(socket.listen(8).expect("it is bound"), &["200 OK"]).await;
+        };
+        tokio::select! {
+            () = proxy => panic!("the proxy answers forever"),
+            is_unhealthy = is_unhealthy_at_first(url) => assert!(!is_unhealthy),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn first_result_is_unhealthy_if_the_proxy_never_answers() {
+        let (socket, url) = closed_port();
+        assert!(is_unhealthy_at_first(url.clone()).await);
+        let _silent = socket.listen(8).expect("it is bound");
+        assert!(is_unhealthy_at_first(url).await);
+    }
+
     #[tokio::test]
     async fn a_silent_datapath_proxy_counts_as_restarting_and_any_other_as_failing() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let client = Client::builder(TokioExecutor::new()).build_http();
         for (path, expected) in [("readyz", Check::Closed), ("healthz", Check::Failed)] {
             let url = format!("http://{}/{path}", listener.local_addr().expect("it is bound"));
-            assert_eq!(check(&client, &url.parse().expect("a URL")).await.0, expected);
+            assert_eq!(
+                check(&client, &url.parse().expect("a URL"), INTERVAL).await.0,
+                expected
+            );
         }
     }
 

@@ -17,7 +17,7 @@ pub(crate) struct ProtocolGuards {
 impl ProtocolGuards {
     pub(crate) fn new(readiness: &Readiness) -> Self {
         Self {
-            interfaces: readiness.guard("interfaces from the kernel"),
+            interfaces: readiness.guard("interfaces from the kernel, after any first proxy health check"),
             joined: readiness.guard("gossip join (up to 2 s)"),
             synced: readiness.guard("ownership records from peers"),
             is_ready: false,
