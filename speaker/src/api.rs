@@ -197,7 +197,7 @@ impl Source for ApiSource {
             check_kernel_at: Instant::now(),
             address: NodeAddress::default(),
             cannot_forward: false,
-            checks_ports: true,
+            checks_ports: self.node_state.checks_ports(),
             node_state: self.node_state,
             diagnose_at: Instant::now() + node_state::INTERVAL,
             publish_at: None,
@@ -340,6 +340,7 @@ impl ApiLoop {
         // needs an owner that answers the router's ARP or NDP requests.
         self.bgp.apply(&mut cluster, self.index.pools());
         let mut pods = self.index.pods(&cluster);
+        self.checks_ports = self.node_state.checks_ports();
         if self.node_state.checks_addresses() {
             self.index.add_check_targets(&mut pods, self.checks_ports);
         }

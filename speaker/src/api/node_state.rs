@@ -90,6 +90,11 @@ impl Publisher {
         constants.speaker.pod = std::env::var(POD_NAME_VARIABLE).ok();
         constants.settings.check_addresses = checks_addresses;
         let seeds = args.static_seeds().iter().map(SocketAddr::ip).collect();
+        let proxy = if constants.settings.datapath {
+            ProxyReport::unread()
+        } else {
+            ProxyReport::default()
+        };
         Self {
             node: args.node_name.to_string(),
             proxy_namespace: constants.settings.datapath.then(|| args.client.namespace.clone()),
@@ -101,7 +106,7 @@ impl Publisher {
             collector: Collector::new(args.node_name.clone(), seeds, constants),
             waits: Waits::default(),
             node_uid: watch::Sender::default(),
-            proxy: watch::Sender::default(),
+            proxy: watch::Sender::new(proxy),
             desired: watch::Sender::default(),
         }
     }
@@ -115,9 +120,11 @@ impl Publisher {
     }
 
     /// Whether the address check may send SYNs through this node. An older proxy would steer them like client traffic,
-    /// and mistake the missing answers for a blocked path.
+    /// and mistake the missing answers for a blocked path. Until the Lease is read, the proxy may be such a release, and
+    /// the check cannot tell which Services are steered.
     pub(super) fn checks_ports(&self) -> bool {
-        !self.proxy.borrow().steers_checks()
+        let proxy = self.proxy.borrow();
+        !proxy.is_unread() && !proxy.steers_checks()
     }
 
     pub(super) fn set_skips_tcp(&mut self, skips_tcp: bool) {
@@ -232,6 +239,19 @@ mod tests {
 
     use super::*;
     use crate::command_line::CommandLine;
+
+    #[test]
+    fn only_a_node_with_the_datapath_withholds_syns_until_the_lease_is_read() {
+        for (path, expected) in [("healthz", true), ("readyz", false)] {
+            let url = format!("--proxy-health-url=http://127.0.0.1/{path}");
+            let words = ["speaker", "--node-name=n1", "--gossip-key-file=key", &url];
+            let CommandLine { args, detection, .. } = CommandLine::parse(words).unwrap();
+            let publisher = Publisher::new(&args, detection, true);
+            assert_eq!(publisher.checks_ports(), expected, "{path}");
+            publisher.proxy.send_replace(ProxyReport::default());
+            assert!(publisher.checks_ports(), "{path}");
+        }
+    }
 
     #[test]
     fn settings_are_the_effective_ones_without_secrets() {

@@ -15,6 +15,7 @@ use ferrolb_core::placement::protection::Protection;
 use ferrolb_crds::datapath::{Details, Fallback, FamilyReport, RENEW_INTERVAL, Report, Step, lease_name};
 use ferrolb_crds::node_state::{FaultReason, Forwarding};
 use ferrolb_runtime::backoff::Backoff;
+use ferrolb_runtime::error::Reason;
 use ferrolb_runtime::index::Index;
 use ferrolb_runtime::parsed::Parsed;
 use ferrolb_runtime::readiness::Readiness;
@@ -33,7 +34,7 @@ use crate::wait::with_timeout;
 /// The age at which the Lease counts as expired. The controller uses the same for `ProxyNotRunning`.
 const EXPIRY: Duration = RENEW_INTERVAL.saturating_mul(3);
 
-/// The relevant part of the Lease.
+/// The relevant part of the Lease. The default stands for a Lease that does not exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ProxyReport {
     /// When the proxy last renewed the Lease. It runs on this node, so there is no clock skew.
@@ -42,9 +43,22 @@ pub(super) struct ProxyReport {
     faults: Vec<(FaultReason, String)>,
     steered: Arc<Protection>,
     steers_checks: bool,
+    is_unread: bool,
 }
 
 impl ProxyReport {
+    /// The report until the Lease has been listed. No Service counts as steered, so the election avoids moves.
+    pub(super) fn unread() -> Self {
+        Self {
+            is_unread: true,
+            ..Self::default()
+        }
+    }
+
+    pub(super) const fn is_unread(&self) -> bool {
+        self.is_unread
+    }
+
     fn of(lease: Lease) -> Self {
         let forwarding = Forwarding::from_lease(&lease);
         let steered = steered_services(&lease).into();
@@ -69,6 +83,7 @@ impl ProxyReport {
             faults,
             steered,
             steers_checks,
+            is_unread: false,
         }
     }
 
@@ -91,7 +106,7 @@ impl ProxyReport {
     /// Whether the proxy has stopped. `is_unhealthy` is the result of polling `--proxy-health-url`. Neither sign
     /// suffices alone: the Lease also expires in an API server outage, and that URL may also cover kube-proxy.
     fn has_stopped(&self, is_unhealthy: bool, now: Timestamp) -> bool {
-        is_unhealthy && self.is_expired(now)
+        is_unhealthy && !self.is_unread && self.is_expired(now)
     }
 
     pub(super) fn forwarding(&self, is_unhealthy: bool, now: Timestamp) -> Vec<Forwarding> {
@@ -168,7 +183,7 @@ pub(super) async fn follow(
     reports: watch::Sender<ProxyReport>,
 ) {
     let selector = format!("metadata.name={}", lease_name(&node));
-    wait_for_access(&leases, &selector).await;
+    wait_for_access(&leases, &selector, &reports).await;
     // This guard belongs to a `Readiness` that nothing reads, so the watch cannot make the speaker unready.
     let optional = Readiness::new().guard("the proxy's Lease");
     let watch = Watch::new(leases, optional, &metrics).fields(selector);
@@ -177,17 +192,24 @@ pub(super) async fn follow(
     let mut index = Index::new();
     while let Some(change) = changes.recv().await {
         index.absorb(change);
+        if !index.is_listed() {
+            continue;
+        }
         let report = index.iter().next().map(|(_, report)| report.clone());
         reports.send_replace(report.unwrap_or_default());
     }
 }
 
 /// Waits until the Lease may be listed. An older chart does not grant that, and a watch would retry much faster.
-async fn wait_for_access(leases: &Api<Parsed<Lease>>, selector: &str) {
+/// A forbidden Lease counts as absent, so that the address check still runs.
+async fn wait_for_access(leases: &Api<Parsed<Lease>>, selector: &str, reports: &watch::Sender<ProxyReport>) {
     let params = ListParams::default().fields(selector);
     let mut backoff = Backoff::with_cap(MAX_BACKOFF);
     let mut is_logged = false;
     while let Err(error) = with_timeout(leases.list(&params)).await {
+        if error.reason == Reason::Forbidden {
+            reports.send_replace(ProxyReport::default());
+        }
         if !is_logged {
             is_logged = true;
             tracing::warn!(
@@ -252,6 +274,16 @@ mod tests {
         ipv4.skips_checks = true;
         Details::new(ipv4, FamilyDetails::default()).add_to(&mut lease);
         assert!(!ProxyReport::of(lease).steers_checks());
+    }
+
+    #[test]
+    fn an_unread_lease_does_not_mean_that_the_proxy_has_stopped() {
+        let now = Timestamp::from_second(600).unwrap();
+        assert!(ProxyReport::unread().forwarding(true, now).is_empty());
+        assert_eq!(
+            ProxyReport::default().forwarding(true, now),
+            Forwarding::without_proxy()
+        );
     }
 
     #[test]
