@@ -267,6 +267,12 @@ impl AddressCheck {
         self.prober.clear();
     }
 
+    /// The socket has missed frames, so the absence of an answer or of a peer's SYN proves nothing in this round.
+    pub(crate) fn handle_overflow(&mut self) {
+        self.rounds.handle_overflow();
+        self.prober.abandon_unanswered();
+    }
+
     pub(crate) fn handle_pod_answer(&mut self, pod: SocketAddr) {
         self.silent_nodes.note_answer(pod);
         self.rounds.handle_own_connection(pod);

@@ -336,6 +336,14 @@ impl Speaker {
         }
     }
 
+    /// Notes that some frames for [`Self::handle_check_answer`] were dropped or are still queued, as during a flood.
+    /// Call it after passing the others, and before the turn.
+    pub fn handle_check_overflow(&mut self) {
+        if let Some(check) = &mut self.check {
+            check.handle_overflow();
+        }
+    }
+
     /// The next VIP that a peer could not resolve to this node. Pass them all to [`Self::handle_wrong_reply`] before a turn.
     pub fn poll_wrong_reply(&mut self) -> Option<WrongReply> {
         self.check.as_mut()?.poll_wrong_reply()

@@ -388,6 +388,11 @@ impl PacketSocket {
         }
     }
 
+    /// How many frames the kernel has dropped since the last call, because the receive buffer was full.
+    pub(crate) fn take_drop_count(&self) -> io::Result<u32> {
+        sys::take_drop_count(self.socket()?.get_ref())
+    }
+
     /// Drops up to `most` queued frames.
     pub fn discard(&self, most: usize, buffer: &mut [u8]) {
         for _ in 0..most {

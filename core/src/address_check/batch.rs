@@ -24,6 +24,8 @@ pub(super) struct Batch {
     unopened: BTreeSet<SocketAddr>,
     /// Those destinations of `own_connections` for which a peer's SYN has reached this node's link.
     arrivals: BTreeSet<SocketAddr>,
+    /// Whether this node's socket has missed frames in this round, so that `arrivals` may be incomplete.
+    has_overflowed: bool,
 }
 
 #[derive(Debug)]
@@ -51,6 +53,7 @@ impl Batch {
     /// Replaces the last round's own connections.
     pub(super) fn start_own_connections(&mut self, destinations: impl Iterator<Item = SocketAddr>) {
         self.arrivals.clear();
+        self.has_overflowed = false;
         self.unopened = destinations.collect();
         self.own_connections = self.unopened.iter().map(|to| (*to, false)).collect();
     }
@@ -73,6 +76,14 @@ impl Batch {
 
     pub(super) fn has_arrived(&self, to: SocketAddr) -> bool {
         self.arrivals.contains(&to)
+    }
+
+    pub(super) const fn handle_overflow(&mut self) {
+        self.has_overflowed = true;
+    }
+
+    pub(super) const fn has_overflowed(&self) -> bool {
+        self.has_overflowed
     }
 
     /// How many SYNs a probe with one connection has sent at most.

@@ -66,6 +66,13 @@ pub(super) fn judge(probes: &ProbeSet, batch: &Batch, has_working_port: bool) ->
     if failures(test) == 0 && !has_suspicious_retries {
         return Evidence::Passed;
     }
+    if batch.has_overflowed()
+        && let Some(cross_checks) = &probes.cross_checks
+        && is_filtered(cross_checks, test, batch)
+    {
+        // The test's SYNs may have arrived unseen.
+        return Evidence::Missing;
+    }
     if probes.backend.is_one_pod()
         && let Some(evidence) = judge_one_pod(probes, test, batch)
     {

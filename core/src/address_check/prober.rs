@@ -167,6 +167,12 @@ impl Prober {
         self.requests.clear();
     }
 
+    /// Abandons the requests that still await an answer. Their senders then ask another peer.
+    pub(super) fn abandon_unanswered(&mut self) {
+        self.requests
+            .retain(|request| !request.runs.iter().any(Run::awaits_answer));
+    }
+
     pub(super) fn poll_timeout(&self) -> Option<Time> {
         self.requests.iter().map(|request| request.due).min()
     }

@@ -123,6 +123,10 @@ impl Rounds {
         self.batch.handle_arrival(to);
     }
 
+    pub(super) const fn handle_overflow(&mut self) {
+        self.batch.handle_overflow();
+    }
+
     pub(super) fn handle_own_connection(&mut self, to: SocketAddr) {
         self.batch.handle_own_connection(to);
     }

@@ -77,11 +77,13 @@ impl CheckSocket {
 
     /// Passes the queued answers to the speaker, and the DHCP broadcasts to the announcer.
     pub(super) fn receive(&self, speaker: &mut Speaker) {
+        let mut frames_read = 0;
         self.socket.receive_batch(
             MAX_FRAMES,
             OnFailure::Stop,
             &mut [0; BUFFER],
             |received, frame| {
+                frames_read += 1;
                 if received.packet_type == PacketType::Broadcast {
                     // Sending fails while the announcer serves no interface.
                     let _unread = self.dhcp.send((received.interface, frame.into()));
@@ -90,6 +92,19 @@ impl CheckSocket {
                 }
             },
         );
+        if self.has_overflowed(frames_read) {
+            tracing::debug!("Socket of the address check overflowed");
+            speaker.handle_check_overflow();
+        }
+    }
+
+    /// Whether the last batch may have missed frames, which the kernel dropped or which are still queued.
+    fn has_overflowed(&self, frames_read: usize) -> bool {
+        // An empty socket has dropped nothing, which saves most turns a system call.
+        if frames_read == 0 {
+            return false;
+        }
+        self.socket.take_drop_count().is_ok_and(|drops| drops > 0) || frames_read == MAX_FRAMES
     }
 
     /// Sends the speaker's TCP segments, and updates the multicast groups.
@@ -127,5 +142,45 @@ impl CheckSocket {
             groups.join(vips.iter().copied());
             groups.leave_all_but(vips);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use ferrolb_core::address_check::FIRST_PORT;
+    use nix::sched::{CloneFlags, unshare};
+
+    use super::*;
+    use crate::socket::groups::tests::LOOPBACK;
+
+    /// A frame to the loopback interface, with only the fields by which the filter recognizes a peer's SYN.
+    fn imitated_syn() -> [u8; 54] {
+        let mut frame = [0; 54];
+        frame[12..15].copy_from_slice(&[0x08, 0x00, 0x45]); // IPv4 without options
+        frame[23] = 6; // TCP
+        frame[34..36].copy_from_slice(&FIRST_PORT.to_be_bytes());
+        frame[46..50].copy_from_slice(&[0x50, 0x02, 0, 1]); // SYN with a window of 1
+        frame
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root; run by cargo xtask test"]
+    async fn dropped_or_unread_frames_are_an_overflow() {
+        unshare(CloneFlags::CLONE_NEWNET).expect("needs root");
+        let status = Command::new("ip").args(["link", "set", "lo", "up"]).status();
+        assert!(status.unwrap().success());
+        let check = CheckSocket::open(&SocketPool::open(1, false).unwrap()).unwrap();
+        let send = |count: usize| {
+            for _ in 0..count {
+                check.socket.send_on(LOOPBACK, &imitated_syn()).unwrap();
+            }
+        };
+        send(10);
+        assert!(!check.has_overflowed(10));
+        assert!(check.has_overflowed(MAX_FRAMES));
+        send(20_000);
+        assert!(check.has_overflowed(10));
     }
 }

@@ -166,6 +166,8 @@ pub(super) fn router_advertisements() -> Vec<SockFilter> {
 ///   [`FIRST_PORT`] and `tag` in the upper half of its sequence number;
 /// - the SYNs of any speaker's check, and ICMP errors that quote one;
 /// - the broadcasts of DHCP clients.
+///
+/// A client can imitate those SYNs and fill the socket, so `CheckSocket` reports each overflow to the check.
 pub(super) fn check_answers(tag: u16) -> Vec<SockFilter> {
     let tag = u32::from(tag);
     let port = u32::from(FIRST_PORT);

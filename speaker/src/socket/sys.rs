@@ -106,6 +106,26 @@ pub(super) fn enable_packet_option(socket: &Socket, name: libc::c_int) -> io::Re
     set_option::<libc::c_int>(socket, libc::SOL_PACKET, name, &1)
 }
 
+/// How many frames a packet socket has dropped for lack of buffer space since the last call.
+pub(super) fn take_drop_count(socket: &Socket) -> io::Result<u32> {
+    let mut statistics = libc::tpacket_stats {
+        tp_packets: 0,
+        tp_drops: 0,
+    };
+    let mut length = mem::size_of::<libc::tpacket_stats>() as libc::socklen_t;
+    // SAFETY: the pointer and the length are those of a whole `tpacket_stats` that outlives the call.
+    check(unsafe {
+        libc::getsockopt(
+            socket.as_raw_fd(),
+            libc::SOL_PACKET,
+            libc::PACKET_STATISTICS,
+            (&raw mut statistics).cast(),
+            &raw mut length,
+        )
+    })?;
+    Ok(statistics.tp_drops)
+}
+
 fn set_option<T>(socket: &Socket, level: libc::c_int, name: libc::c_int, value: &T) -> io::Result<()> {
     let pointer = std::ptr::from_ref(value).cast();
     let length = mem::size_of::<T>() as libc::socklen_t;

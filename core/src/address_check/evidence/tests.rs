@@ -98,6 +98,7 @@ fn compared_probes() -> ProbeSet {
 /// `outcomes` has a word each for the test, the control, and the link, loss and pod probes. Each letter is an answer,
 /// and `a` is a connection that was accepted after a retransmission. Then `vip` and `pod` say that this node's own
 /// connections were accepted, `arrived` that the test reached its link, and `works` that another port works.
+/// `overflow` says that this node's socket has missed frames.
 fn judged(probes: &ProbeSet, outcomes: &str) -> Evidence {
     let answer = |letter| match letter {
         'A' | 'a' => Answer::Accepted,
@@ -122,6 +123,9 @@ fn judged(probes: &ProbeSet, outcomes: &str) -> Evidence {
     if outcomes.contains("arrived") {
         batch.handle_arrival(socket(1));
     }
+    if outcomes.contains("overflow") {
+        batch.handle_overflow();
+    }
     judge(probes, &batch, outcomes.contains("works"))
 }
 
@@ -138,6 +142,18 @@ fn blamed(reason: Reason) -> Evidence {
 fn a_round_needs_the_outcome_of_every_probe() {
     assert_eq!(judged(&compared_probes(), "AA AA A A"), Evidence::Missing);
     assert_eq!(judged(&compared_probes(), "AA -- - - -"), Evidence::Passed);
+}
+
+#[test]
+fn an_overflow_voids_only_a_round_that_rests_on_unseen_syns() {
+    for (outcomes, expected) in [
+        ("-- AA A A A vip overflow", Evidence::Missing),
+        ("-- AA A A A vip arrived overflow", blamed(Reason::NotForwarded)),
+        ("-- AA A A A overflow", blamed(Reason::NotForwarded)),
+        ("AA AA A A A overflow", Evidence::Passed),
+    ] {
+        assert_eq!(judged(&compared_probes(), outcomes), expected, "{outcomes}");
+    }
 }
 
 #[test]

@@ -169,6 +169,28 @@ fn a_filter_that_drops_only_the_probes_moves_nothing() {
     }
 }
 
+#[test]
+fn frames_lost_in_a_socket_overflow_fail_no_port_and_move_nothing() {
+    // The obstacles stand for the lost frames: the prober's SYNs at the owner, and the pod's answers at the prober.
+    for (flooded, obstacle) in [(0, Obstacle::ProbesFiltered), (1, Obstacle::SilentPods)] {
+        let samples = play_with(
+            2,
+            |script| script.fault(40_000, 0, Kind::Obstacle(obstacle), 100_000),
+            |world| {
+                if world.now >= 40_000
+                    && let Some(speaker) = world.group.speaker(flooded)
+                {
+                    speaker.handle_check_overflow();
+                }
+            },
+        );
+        for (second, sample) in samples.range(40..140) {
+            assert_eq!(sample.owned, VIPS.len(), "{obstacle:?} at {second} s");
+            assert!(sample.ports.is_empty(), "{obstacle:?} at {second} s: {sample:?}");
+        }
+    }
+}
+
 /// The ceilings of `docs/contributing/address-check.md`.
 #[test]
 fn a_failing_pod_is_reported_with_its_history_and_gets_few_syns() {
