@@ -136,6 +136,10 @@ impl Publisher {
         }
     }
 
+    fn reports_skipped_tcp(&self, now: Time) -> bool {
+        self.skips_tcp_since.is_some_and(|since| since + MIN_SKIP <= now)
+    }
+
     pub(super) fn set_services_without_ports(&mut self, services: Vec<String>) {
         self.services_without_ports = services;
     }
@@ -195,7 +199,7 @@ impl Publisher {
         let mut report = self.collector.update(now, observations, cluster, forwarding);
         if let Some(report) = &mut report {
             report.waits = self.waits.current().to_vec();
-            report.checks_skip_tcp = self.skips_tcp_since.is_some_and(|since| since + MIN_SKIP <= now);
+            report.checks_skip_tcp = self.reports_skipped_tcp(now);
             report
                 .services_without_ports
                 .clone_from(&self.services_without_ports);
@@ -250,6 +254,23 @@ mod tests {
             assert_eq!(publisher.checks_ports(), expected, "{path}");
             publisher.proxy.send_replace(ProxyReport::default());
             assert!(publisher.checks_ports(), "{path}");
+        }
+    }
+
+    #[test]
+    fn skipped_tcp_is_reported_only_if_it_lasts_and_the_check_is_on() {
+        let words = ["speaker", "--node-name=n1", "--gossip-key-file=key"];
+        let CommandLine { args, detection, .. } = CommandLine::parse(words).unwrap();
+        for checks_addresses in [true, false] {
+            let mut publisher = Publisher::new(&args, detection, checks_addresses);
+            publisher.set_skips_tcp(true);
+            let now = Time::from_origin(clock::boottime());
+            // A repeated call must not restart the delay.
+            publisher.set_skips_tcp(true);
+            assert!(!publisher.reports_skipped_tcp(now));
+            assert_eq!(publisher.reports_skipped_tcp(now + MIN_SKIP), checks_addresses);
+            publisher.set_skips_tcp(false);
+            assert!(!publisher.reports_skipped_tcp(now + MIN_SKIP));
         }
     }
 
