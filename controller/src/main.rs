@@ -8,7 +8,7 @@ use ferrolb_controller::{app, crd_upgrade};
 use ferrolb_runtime::{error, logging};
 use tracing::error;
 
-/// musl's own allocator is too slow; see `docs/performance.md`.
+/// musl's own allocator is too slow.
 #[cfg(target_env = "musl")]
 #[global_allocator]
 static HEAP: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;

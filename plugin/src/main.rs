@@ -31,7 +31,7 @@ use crate::commands::Args;
 /// only 1 MiB on Windows, and the YAML parser is recursive.
 const STACK_SIZE: usize = 8 << 20;
 
-/// musl's own allocator is too slow; see `docs/performance.md`.
+/// musl's own allocator is too slow.
 #[cfg(target_env = "musl")]
 #[global_allocator]
 static HEAP: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;

@@ -36,7 +36,7 @@ use std::process::ExitCode;
 use clap::Parser as _;
 use ferrolb_runtime::rollout;
 
-/// musl's own allocator is too slow; see `docs/performance.md`.
+/// musl's own allocator is too slow.
 #[cfg(target_env = "musl")]
 #[global_allocator]
 static HEAP: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;

@@ -8,7 +8,7 @@ use ferrolb_runtime::rollout;
 use ferrolb_speaker::command_line::CommandLine;
 use ferrolb_speaker::{app, control_plane};
 
-/// musl's own allocator is too slow; see `docs/performance.md`.
+/// musl's own allocator is too slow.
 #[cfg(target_env = "musl")]
 #[global_allocator]
 static HEAP: dlmalloc::GlobalDlmalloc = dlmalloc::GlobalDlmalloc;

@@ -71,7 +71,8 @@ pub(crate) fn stamp(workspace: &Workspace, registry: &str) -> Result<PathBuf> {
             .arg(workspace.root().join(DIRECTORY))
             .arg(&copy),
     )?;
-    let (values, metadata) = (copy.join("values.yaml"), copy.join("Chart.yaml"));
+    let values = copy.join("values.yaml");
+    let metadata = copy.join("Chart.yaml");
     fs::write(
         &values,
         fs::read_to_string(&values)?.replace(REPOSITORY, registry),

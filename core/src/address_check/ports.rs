@@ -20,7 +20,9 @@ const TEST_SYNS: usize = MAX_TRIES as usize;
 const COMPARISON_SYNS: usize = 2 * TEST_SYNS;
 
 #[derive(Debug, Default)]
-pub(super) struct Ports(BTreeMap<Subject, History>);
+pub(super) struct Ports {
+    histories: BTreeMap<Subject, History>,
+}
 
 #[derive(Debug, Default)]
 struct History {
@@ -43,14 +45,14 @@ impl Ports {
         target: &CheckTarget,
         has_case: impl Fn(Subject) -> bool,
     ) -> Vec<Subject> {
-        for (_, history) in self.0.range_mut(Subject::all_ports(vip)) {
+        for (_, history) in self.histories.range_mut(Subject::all_ports(vip)) {
             history.is_working = false;
             history.syns = 0;
             history.cycles_waited = history.cycles_waited.saturating_add(1);
         }
         let mut ports = target.ports.clone();
         ports.sort_by_key(|port| {
-            let history = self.0.get(&Subject::port(vip, *port));
+            let history = self.histories.get(&Subject::port(vip, *port));
             std::cmp::Reverse(history.map_or(u8::MAX, |history| history.cycles_waited))
         });
         let mut counts = BTreeMap::<IpAddr, usize>::new();
@@ -66,14 +68,14 @@ impl Ports {
                 }
                 *count += 1;
             }
-            self.0.entry(subject).or_default().cycles_waited = 0;
+            self.histories.entry(subject).or_default().cycles_waited = 0;
             due.push(subject);
         }
         due
     }
 
     pub(super) fn record_test(&mut self, subject: Subject, backend: Backend, is_accepted: bool) {
-        let history = self.0.entry(subject).or_default();
+        let history = self.histories.entry(subject).or_default();
         history.is_working = is_accepted;
         if is_accepted {
             history.accepted_by = Some(backend);
@@ -81,7 +83,7 @@ impl Ports {
     }
 
     pub(super) fn count_syns(&mut self, subject: Subject, syns: usize) {
-        self.0.entry(subject).or_default().syns += syns;
+        self.histories.entry(subject).or_default().syns += syns;
     }
 
     /// Whether the only pod behind a port may get another comparison in this cycle. Room is left for the routine tests
@@ -99,7 +101,7 @@ impl Ports {
         let mut syns = COMPARISON_SYNS + PORTS_PER_POD * TEST_SYNS;
         for port in target.ports.iter().filter(|port| pod_of(**port) == Some(pod)) {
             let other = Subject::port(subject.vip, *port);
-            syns += self.0.get(&other).map_or(0, |history| history.syns);
+            syns += self.histories.get(&other).map_or(0, |history| history.syns);
             if is_running(other) {
                 syns += COMPARISON_SYNS;
             }
@@ -109,14 +111,14 @@ impl Ports {
 
     /// Whether these pods have accepted a connection on the port.
     pub(super) fn has_worked(&self, subject: Subject, backend: Backend) -> bool {
-        self.0
+        self.histories
             .get(&subject)
             .is_some_and(|history| history.accepted_by == Some(backend))
     }
 
     /// The ports of a VIP that were found to work in this cycle.
     pub(super) fn working(&self, vip: IpAddr) -> impl Iterator<Item = u16> {
-        self.0
+        self.histories
             .range(Subject::all_ports(vip))
             .filter(|(_, history)| history.is_working)
             .filter_map(|(subject, _)| subject.port)
@@ -124,7 +126,7 @@ impl Ports {
 
     /// Forgets the VIPs that no longer exist, and the ports that have not been due for two hours or more.
     pub(super) fn prune(&mut self, exists: impl Fn(IpAddr) -> bool) {
-        self.0
+        self.histories
             .retain(|subject, history| history.cycles_waited < u8::MAX && exists(subject.vip));
     }
 }

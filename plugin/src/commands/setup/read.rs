@@ -17,14 +17,16 @@ use crate::snapshot::workload::Workload;
 const ALL_TOPICS: &[Topic] = &[Topic::Addresses, Topic::ServiceProxy];
 
 #[derive(Default)]
-struct Gaps(Vec<Gap>);
+struct Gaps {
+    recorded: Vec<Gap>,
+}
 
 impl Gaps {
     /// Returns the objects, or records the error and returns none.
     fn accept<T: Default>(&mut self, what: &str, affects: &'static [Topic], result: Result<T>) -> T {
         result.unwrap_or_else(|error| {
             let finding = Finding::skipped(what, &error);
-            self.0.push(Gap { finding, affects });
+            self.recorded.push(Gap { finding, affects });
             T::default()
         })
     }
@@ -79,7 +81,7 @@ pub(super) async fn facts(connection: &Connection) -> Result<Facts> {
             facts.migrations.insert(competitor, preview);
         }
     }
-    facts.gaps = gaps.0;
+    facts.gaps = gaps.recorded;
     Ok(facts)
 }
 
@@ -94,7 +96,7 @@ async fn snapshot(client: &Client, gaps: &mut Gaps) -> Snapshot {
     };
     let mut snapshot = Snapshot::default();
     snapshot.installation.skipped = Some(finding.clone());
-    gaps.0.push(Gap {
+    gaps.recorded.push(Gap {
         finding,
         affects: ALL_TOPICS,
     });
