@@ -103,6 +103,24 @@ pub(super) fn deploy_web(lab: &Lab, nodes: &[&str]) -> Result<()> {
     lab.apply(&web.to_string())
 }
 
+/// Creates a Service and its only pod, both named after the node, and waits until that node owns the addresses.
+pub(super) async fn serve_one_pod(lab: &Lab, node: &str) -> Result<Vec<IpAddr>> {
+    let container = json!({
+        "name": "web", "image": "ferrolb.test/testapp:1", "args": ["serve"],
+        "env": [{"name": "NODE_NAME", "value": node}],
+    });
+    let pod = json!({
+        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": node, "labels": {"app": node}},
+        "spec": {"nodeName": node, "containers": [container]},
+    });
+    lab.create_load_balancer(node, json!({})).await?;
+    let vips = lab.wait_addresses(node, 2).await?;
+    lab.apply(&pod.to_string())?;
+    wait_served(lab, &vips).await?;
+    wait_owned_by(lab, &vips, node).await?;
+    Ok(vips)
+}
+
 /// Waits until each address answers an HTTP request.
 pub(super) async fn wait_served(lab: &Lab, addresses: &[IpAddr]) -> Result<()> {
     let client = lab.client_host()?;

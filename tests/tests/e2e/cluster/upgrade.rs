@@ -9,6 +9,7 @@ use ferrolb_tests::release::Release;
 use self::rollout::Version::{New, Old};
 use self::workload::Workload;
 
+mod connections;
 mod failover;
 mod owners;
 pub(super) mod rollout;
@@ -27,6 +28,16 @@ mod full {
                 upgrade_and_roll_back(release).await.context(release.name)?;
             }
             Ok(())
+        }
+
+        #[tokio::test(flavor = "multi_thread")]
+        async fn upgrade_and_rollback_keep_connections_with_the_datapath() -> Result<()> {
+            connections::upgrade_and_roll_back(true).await
+        }
+
+        #[tokio::test(flavor = "multi_thread")]
+        async fn upgrade_and_rollback_keep_connections_to_one_pod_without_the_datapath() -> Result<()> {
+            connections::upgrade_and_roll_back(false).await
         }
     }
 }

@@ -10,7 +10,6 @@ use ferrolb_tests::one_pod::Client;
 use ferrolb_tests::release::{Release, record};
 use ferrolb_tests::timeouts::{FAILOVER, SETTLING};
 use kube::ResourceExt;
-use serde_json::json;
 
 use super::release::{VERSION, publish};
 use super::{User, fixtures};
@@ -62,7 +61,7 @@ async fn run(components: &[&str]) -> Result<()> {
     lab.create_pool("home", &[super::POOL, "2001:db8::200/120"])
         .await?;
     for node in LIVE {
-        site.vips.push(serve_one_pod(lab, node).await?);
+        site.vips.push(fixtures::serve_one_pod(lab, node).await?);
     }
     let mut clients = Vec::new();
     for (vips, node) in site.vips.iter().zip(LIVE) {
@@ -98,23 +97,6 @@ async fn run(components: &[&str]) -> Result<()> {
     wait_rolled_out(lab)?;
     site.new_clients().await?;
     still_connected("the rollback").await
-}
-
-async fn serve_one_pod(lab: &Lab, node: &str) -> Result<Vec<IpAddr>> {
-    let container = json!({
-        "name": "web", "image": "ferrolb.test/testapp:1", "args": ["serve"],
-        "env": [{"name": "NODE_NAME", "value": node}],
-    });
-    let pod = json!({
-        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": node, "labels": {"app": node}},
-        "spec": {"nodeName": node, "containers": [container]},
-    });
-    lab.create_load_balancer(node, json!({})).await?;
-    let vips = lab.wait_addresses(node, 2).await?;
-    lab.apply(&pod.to_string())?;
-    fixtures::wait_served(lab, &vips).await?;
-    fixtures::wait_owned_by(lab, &vips, node).await?;
-    Ok(vips)
 }
 
 /// By component and live node, the name of the oldest pod, if it is Ready and not terminating.
