@@ -11,6 +11,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
 
 mod allocate;
+mod baseline;
 mod bgp;
 mod control_plane;
 mod datapath;
@@ -31,7 +32,7 @@ pub enum Bench {
     Failover(failover::Args),
     /// CPU use and gossip traffic of idle speakers, by cluster size.
     Rest(rest::Args),
-    /// CPU use, frames and API writes of an idle node, compared with version 0.5.0.
+    /// CPU use, frames and API writes of an idle node, compared with an earlier release.
     Idle(idle::Args),
     /// Time for a restarted speaker to sync its state without the API server.
     Restart(restart::Args),
@@ -77,6 +78,12 @@ fn verdict(excesses: &[String]) -> Result<()> {
 fn percentile(sorted: &[Duration], percent: usize) -> Result<Duration> {
     let rank = (sorted.len() * percent).div_ceil(100);
     sorted.get(rank.saturating_sub(1)).copied().context("no samples")
+}
+
+fn median(samples: impl IntoIterator<Item = f64>) -> Result<f64> {
+    let mut samples = Vec::from_iter(samples);
+    samples.sort_by(f64::total_cmp);
+    samples.get(samples.len() / 2).copied().context("no samples")
 }
 
 #[cfg(test)]

@@ -136,7 +136,7 @@ impl<'a> Artifacts<'a> {
         link(&built, &self.directory.join(format!("release-{}", release.name)))
     }
 
-    /// Builds and adds a release's optimized speaker and proxy.
+    /// Builds and adds a release's optimized controller, speaker and proxy.
     pub(crate) fn add_optimized_release(&self, release: &Release) -> Result<()> {
         let built = release.build_optimized(self.workspace)?;
         link(

@@ -30,7 +30,7 @@ enum Benchmark {
     Failover,
     /// CPU use and gossip traffic of idle speakers, by cluster size.
     Rest,
-    /// CPU use, frames and API writes of an idle node, compared with version 0.6.0.
+    /// CPU use, frames and API writes of an idle node, compared with an earlier release.
     Idle,
     /// Time for a restarted speaker to sync its state without the API server.
     Restart,
@@ -46,6 +46,13 @@ enum Benchmark {
     Bgp,
     /// Failed requests behind Traefik when a node loses power, with retries, endpoint withdrawal or neither.
     Ingress,
+}
+
+impl Benchmark {
+    /// Whether some of its budgets are ratios to the baseline release.
+    fn depends_on_processor(self) -> bool {
+        !matches!(self, Self::Failover | Self::ControlPlane | Self::Ingress)
+    }
 }
 
 /// Runs the command.
@@ -72,6 +79,9 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         return lab::run(workspace, None, &arguments);
     }
     let mut artifacts = Artifacts::prepare(workspace, &args.kubernetes, Profile::Release)?;
+    if args.benchmark.depends_on_processor() {
+        artifacts.add_optimized_release(&Release::baseline()?)?;
+    }
     binaries::build_release(workspace)?;
     artifacts.add_product()?;
     match args.benchmark {
@@ -89,7 +99,6 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
                 artifacts.add_release(&Release::baseline()?)?;
             }
         }
-        Benchmark::Idle => artifacts.add_optimized_release(&Release::baseline()?)?,
         Benchmark::Allocate => artifacts.add_allocations()?,
         Benchmark::Ingress => artifacts.add_example_images()?,
         Benchmark::Bgp => {
@@ -102,7 +111,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
             artifacts.add(&debian::WEB)?;
             artifacts.add(&debian::DNS)?;
         }
-        Benchmark::Rest | Benchmark::Restart | Benchmark::Wire => {}
+        Benchmark::Rest | Benchmark::Idle | Benchmark::Restart | Benchmark::Wire => {}
     }
     lab::run(workspace, Some(&artifacts), &arguments)
 }

@@ -13,6 +13,9 @@ use crate::{image, process};
 
 const TABLE: &str = include_str!("../../tests/released/releases.txt");
 
+/// `tests/src/bench/baseline.rs` names the same release.
+const BASELINE: &str = "0.7.0";
+
 /// Defines the lab profile for releases that predate it.
 const LAB_PROFILE: [&str; 2] = [
     "--config=profile.lab.inherits='dev'",
@@ -38,7 +41,7 @@ impl Release {
 
     /// The release that the benchmarks compare with.
     pub(crate) fn baseline() -> Result<Self> {
-        let found = Self::all()?.into_iter().find(|release| release.name == "0.6.0");
+        let found = Self::all()?.into_iter().find(|release| release.name == BASELINE);
         found.context("releases.txt lacks the benchmarks' baseline")
     }
 
@@ -101,9 +104,8 @@ impl Release {
         Ok(directory)
     }
 
-    /// Returns a cached directory with the release's speaker and proxy, built as they are shipped.
+    /// Returns a cached directory with the release's controller, speaker and proxy, built as they are shipped.
     pub(crate) fn build_optimized(&self, workspace: &Workspace) -> Result<PathBuf> {
-        const PROGRAMS: [&str; 2] = ["ferrolb-speaker", "ferrolb-proxy"];
         let directory = self.directory(workspace);
         let release = workspace.other(self.check_out(workspace)?, directory.join("target"));
         let release = release.with_variable("FERROLB_COMMIT", self.commit);
@@ -111,7 +113,7 @@ impl Release {
         create_once(&optimized, |draft| {
             // All packages, because together they decide the dependencies' features.
             let built = binaries::build_release(&release)?;
-            for name in PROGRAMS {
+            for name in SHIPPED {
                 fs::copy(built.join(name), draft.join(name))?;
             }
             Ok(fs::remove_dir_all(release.target())?)

@@ -12,6 +12,7 @@ use kube::api::PostParams;
 use serde_json::json;
 
 use super::{percentile, rounds};
+use crate::bench::baseline::{self, EVENT_BUDGET};
 use crate::bench::table::Table;
 use crate::lab::Lab;
 use crate::lab::artifacts::Artifacts;
@@ -27,6 +28,7 @@ const POOL_NAME: &str = "bench";
 const POOL: &str = "198.18.0.0/16";
 /// The API server's speed varies so much that a single pair of runs can give a ratio of 0.8 or 1.3.
 const BULK_ROUNDS: u8 = 3;
+const RESTART_PAIRS: usize = 9;
 
 /// Benchmark options.
 #[derive(clap::Args, Clone, Debug)]
@@ -157,19 +159,7 @@ async fn measure_bulk(
         _ => None,
     };
     measure_memory(table, controller, &format!("{services} Services"), budget)?;
-    let [ready, listed] = bulk::restart(lab, controller, bulk).await?;
-    table.row(
-        format!("list {services} Services and their claims"),
-        listed.as_secs_f64(),
-        "s",
-        None,
-    );
-    table.row(
-        format!("restart to first allocation with {services} Services, minus list time"),
-        ready.saturating_sub(listed).as_secs_f64(),
-        "s",
-        Some(2.0),
-    );
+    measure_restarts(lab, table, controller, bulk).await?;
     measure_memory(
         table,
         controller,
@@ -196,6 +186,24 @@ async fn measure_bulk(
         None,
     );
     bulk::remove(lab, bulk).await
+}
+
+async fn measure_restarts(
+    lab: &Lab,
+    table: &mut Table,
+    controller: &mut Controller,
+    bulk: Bulk,
+) -> Result<()> {
+    let mut restarts = 0_u32;
+    let times = baseline::alternate("restart", RESTART_PAIRS, async |version| {
+        restarts += 1;
+        controller.set_program(version.artifacts()?.controller());
+        let time = bulk::restart(lab, controller, bulk, &format!("late-{restarts}")).await?;
+        Ok(time.as_secs_f64())
+    })
+    .await?;
+    let what = format!("restart to first allocation with {} Services", bulk.services);
+    baseline::judge(table, &what, "s", times, EVENT_BUDGET)
 }
 
 /// Returns the mean times of the baseline's creations, its patches, and FerroLB. The last round's Services remain.

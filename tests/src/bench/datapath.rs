@@ -2,9 +2,11 @@
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use futures::FutureExt;
 
+use super::baseline::Pair;
+use super::median;
 use super::table::Table;
 
 mod announced;
@@ -100,12 +102,12 @@ async fn measure(table: &mut Table, args: &Args) -> Result<()> {
         nodes::measure(table, &args.nodes).await?;
     }
     if has(Stage::Churn) || has(Stage::Flows) {
-        let mut cluster = churn::Cluster::start().await?;
+        let clusters = Pair::create(churn::Cluster::start).await?;
         if has(Stage::Churn) {
-            cluster.measure_churn(table).await?;
+            churn::measure_churn(table, &clusters).await?;
         }
         if has(Stage::Flows) {
-            cluster.measure_flows(table, args.flows).await?;
+            churn::measure_flows(table, &clusters, args.flows).await?;
         }
     }
     Ok(())
@@ -143,10 +145,4 @@ impl Comparison {
         table.row(format!("{what}, {subject}"), self.subject, unit, None);
         table.row(format!("{what}, {baseline}"), self.baseline, unit, None);
     }
-}
-
-fn median(samples: impl IntoIterator<Item = f64>) -> Result<f64> {
-    let mut samples = Vec::from_iter(samples);
-    samples.sort_by(f64::total_cmp);
-    samples.get(samples.len() / 2).copied().context("no samples")
 }

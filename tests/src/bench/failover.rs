@@ -63,7 +63,7 @@ pub struct Args {
     /// Such rounds without the datapath, for comparison; 0 skips them.
     #[arg(long, default_value_t = 10)]
     kube_proxy_rounds: usize,
-    /// Whether to compare nine applications with one pod each with release 0.6.0.
+    /// Whether to compare nine applications with one pod each with an earlier release.
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
     one_pod: bool,
     /// Run only the rounds with the datapath, with the rapid profile and 5 ms probes, and measure idle CPU use.

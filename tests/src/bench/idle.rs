@@ -1,7 +1,6 @@
 //! Compares what an idle node costs with an earlier release. Both clusters run at the same time, because the cost of a
 //! wake-up drifts with the machine's other load.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -13,20 +12,15 @@ use kube::api::{ListParams, WatchEvent, WatchParams};
 use serde_json::json;
 use tokio::time::sleep;
 
+use super::baseline::{self, IDLE_BUDGET, Pair, RELEASE, Version};
 use super::datapath::frame_rate;
-use super::delivery;
 use super::table::Table;
-use crate::lab::artifacts::Artifacts;
+use super::{delivery, median};
 use crate::lab::process::Process;
 use crate::lab::product::NAMESPACE;
 use crate::lab::{Lab, clock, eventually, writes};
 use crate::survival::DATAPATH_SPEAKER_FLAGS;
 use crate::timeouts::SETTLING;
-
-const BASELINE: &str = "0.6.0";
-
-/// Each program's CPU time, relative to the baseline.
-const BUDGET: f64 = 1.1;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -40,8 +34,11 @@ pub struct Args {
     #[arg(long, value_delimiter = ',', default_value = "2,50", value_parser = clap::value_parser!(u8).range(1..=100))]
     services: Vec<u8>,
     /// The length of each measurement.
-    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=280))]
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=280))]
     seconds: u64,
+    /// Measurements of each case. Each has new clusters, so that no single start decides the ratio.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..))]
+    pairs: u8,
 }
 
 /// Three nodes with the chart's settings and Kubernetes' default timers.
@@ -53,8 +50,9 @@ struct Cluster {
 
 /// What a cluster did in one period.
 struct Cost {
-    /// Each program's name and its thousandths of a core, on the average node.
-    cpu: Vec<(&'static str, f64)>,
+    /// Thousandths of a core, on the average node.
+    speaker: f64,
+    proxy: f64,
     /// Per second, from the average node.
     frames: f64,
     /// Per minute, for the whole cluster.
@@ -64,60 +62,59 @@ struct Cost {
 
 /// Runs the benchmark and fails if a budget is exceeded.
 pub(super) async fn run(mut args: Args) -> Result<()> {
-    let baseline = Artifacts::from_env()?.optimized_release(BASELINE)?;
     let (mut table, period) = (Table::default(), Duration::from_secs(args.seconds));
     args.services.sort_unstable();
     for (has_datapath, mode) in [(false, "no datapath"), (true, "datapath")] {
-        let mut old = Cluster::start(has_datapath, Some(&baseline)).await?;
-        let mut new = Cluster::start(has_datapath, None).await?;
-        for &services in &args.services {
-            tokio::try_join!(old.grow(services.into()), new.grow(services.into()))?;
-            sleep(WARM_UP).await;
-            let name = format!("{services} Services, {mode}");
-            println!("Measuring {name}.");
-            let costs = tokio::try_join!(old.measure(period), new.measure(period))?;
-            report(&mut table, &name, costs.into());
+        let mut costs = Vec::from_iter(args.services.iter().map(|_| Vec::new()));
+        for round in 0..usize::from(args.pairs) {
+            let Pair {
+                current: mut new,
+                baseline: mut old,
+            } = Pair::in_turn(round, async |version| Cluster::start(has_datapath, version).await).await?;
+            for (&services, costs) in args.services.iter().zip(&mut costs) {
+                tokio::try_join!(old.grow(services.into()), new.grow(services.into()))?;
+                sleep(WARM_UP).await;
+                println!("Measuring {services} Services, {mode}.");
+                let (baseline, current) = tokio::try_join!(old.measure(period), new.measure(period))?;
+                costs.push(Pair { current, baseline });
+            }
+        }
+        for (services, costs) in args.services.iter().zip(&costs) {
+            report(
+                &mut table,
+                &format!("{services} Services, {mode}"),
+                costs,
+                has_datapath,
+            )?;
         }
     }
     print!("\n{table}");
     super::verdict(&table.excesses())
 }
 
-fn report(table: &mut Table, name: &str, [old, new]: [Cost; 2]) {
-    for ((program, old), (_, new)) in old.cpu.iter().zip(&new.cpu) {
-        table.row(format!("{name}: {program}, {BASELINE}"), *old, "mCPU", None);
-        table.row(format!("{name}: {program}"), *new, "mCPU", None);
-        table.row(
-            format!("{name}: {program} vs. {BASELINE}"),
-            new / old,
-            "x",
-            Some(BUDGET),
-        );
+fn report(table: &mut Table, name: &str, costs: &[Pair<Cost>], has_datapath: bool) -> Result<()> {
+    let speakers = costs.iter().map(|pair| pair.map(|cost| cost.speaker));
+    baseline::judge(table, &format!("{name}: speaker"), "mCPU", speakers, IDLE_BUDGET)?;
+    if has_datapath {
+        let proxies = costs.iter().map(|pair| pair.map(|cost| cost.proxy));
+        baseline::judge(table, &format!("{name}: proxy"), "mCPU", proxies, IDLE_BUDGET)?;
     }
-    table.row(
-        format!("{name}: frames per node, {BASELINE}"),
-        old.frames,
-        "/s",
-        None,
-    );
-    table.row(format!("{name}: frames per node"), new.frames, "/s", None);
-    table.row(
-        format!("{name}: Lease renewals"),
-        new.lease_renewals,
-        "/min",
-        None,
-    );
-    table.row(
-        format!("{name}: other API writes"),
-        new.other_writes,
-        "/min",
-        Some(0.0),
-    );
+    let frames = median(costs.iter().map(|pair| pair.current.frames))?;
+    table.row(format!("{name}: frames per node"), frames, "/s", None);
+    let frames = median(costs.iter().map(|pair| pair.baseline.frames))?;
+    table.row(format!("{name}: frames per node, {RELEASE}"), frames, "/s", None);
+    let renewals = median(costs.iter().map(|pair| pair.current.lease_renewals))?;
+    table.row(format!("{name}: Lease renewals"), renewals, "/min", None);
+    let most = costs
+        .iter()
+        .map(|pair| pair.current.other_writes)
+        .fold(0.0, f64::max);
+    table.row(format!("{name}: other API writes"), most, "/min", Some(0.0));
+    Ok(())
 }
 
 impl Cluster {
-    /// Takes the speaker and the proxy from `programs`, or else from the working tree.
-    async fn start(has_datapath: bool, programs: Option<&Path>) -> Result<Self> {
+    async fn start(has_datapath: bool, version: Version) -> Result<Self> {
         let (controller, speaker): (&[&str], &[&str]) = match has_datapath {
             true => (&["--datapath"], &DATAPATH_SPEAKER_FLAGS),
             false => (&[], &["--failover-profile=auto"]),
@@ -127,11 +124,8 @@ impl Cluster {
         let lab = builder
             .controllers(1, controller)
             .speakers(speaker)
-            .start()
+            .start_with(version.artifacts()?)
             .await?;
-        if let Some(directory) = programs {
-            lab.use_programs(directory).await?;
-        }
         if has_datapath {
             lab.start_datapath(&[]).await?;
         }
@@ -175,34 +169,34 @@ impl Cluster {
     async fn measure(&self, period: Duration) -> Result<Cost> {
         let client = self.lab.client();
         let written = writes::count(&client).await?;
-        let (began, before) = (clock::now(), self.cpu_times()?);
+        let began = clock::now();
+        let [speakers_before, proxies_before] = self.cpu_times()?;
         let (frames, renewals) = tokio::try_join!(frame_rate(&self.lab, period), self.renewals(period))?;
-        let times = self.cpu_times()?.into_iter().zip(before);
+        let [speakers, proxies] = self.cpu_times()?;
         let scale = 1e3 / began.elapsed().as_secs_f64() / NODES.len() as f64;
         let mut written = writes::between(&written, &writes::count(&client).await?);
         // That is the kubelets' heartbeat.
         written.retain(|what, _| !what.ends_with(" nodes/status"));
         let minutes = period.as_secs_f64() / 60.0;
         Ok(Cost {
-            cpu: times
-                .map(|((name, after), (_, before))| (name, (after - before).as_secs_f64() * scale))
-                .collect(),
+            speaker: (speakers - speakers_before).as_secs_f64() * scale,
+            proxy: (proxies - proxies_before).as_secs_f64() * scale,
             frames,
             lease_renewals: renewals / minutes,
             other_writes: written.values().sum::<u64>() as f64 / minutes,
         })
     }
 
-    /// Each program's total on all nodes.
-    fn cpu_times(&self) -> Result<Vec<(&'static str, Duration)>> {
-        let nodes = || self.lab.nodes().iter();
-        let speakers = nodes().map(|node| node.speaker()?.processor_time());
-        let mut times = vec![("speaker", speakers.sum::<Result<_>>()?)];
-        if self.has_datapath {
-            let proxies = nodes().map(|node| node.with_datapath(Process::processor_time));
-            times.push(("proxy", proxies.sum::<Result<_>>()?));
+    /// The totals of the speakers and of the proxies.
+    fn cpu_times(&self) -> Result<[Duration; 2]> {
+        let [mut speakers, mut proxies] = [Duration::ZERO; 2];
+        for node in self.lab.nodes() {
+            speakers += node.speaker()?.processor_time()?;
+            if self.has_datapath {
+                proxies += node.with_datapath(Process::processor_time)?;
+            }
         }
-        Ok(times)
+        Ok([speakers, proxies])
     }
 
     /// The API server's metrics do not tell FerroLB's Leases from those of Kubernetes.

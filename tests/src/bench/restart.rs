@@ -7,19 +7,18 @@ use k8s_openapi::jiff::Timestamp;
 use serde::Deserialize;
 use tokio::time::sleep;
 
-use super::{percentile, rounds};
-use crate::lab::node::{Node, NodeKind};
+use super::baseline::{self, EVENT_BUDGET, Pair};
+use super::table::Table;
+use crate::lab::node::Node;
 use crate::lab::{Lab, eventually};
 
 /// One node restarts and syncs from the other two.
 const NODES: u8 = 3;
+const RESTARTED: &str = "n3";
 
 /// The log events that start and end the measurement.
 const JOINING: &str = "gossip_joining";
 const SYNCED: &str = "state_synced";
-
-/// The p50 budget.
-const LIMIT: Duration = Duration::from_millis(200);
 
 /// The wait before reading the log, which would compete with the speaker for CPU.
 const LOG_DELAY: Duration = Duration::from_millis(500);
@@ -32,7 +31,7 @@ pub struct Args {
     /// Number of VIPs.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u16).range(1..))]
     vips: u16,
-    /// Number of restarts.
+    /// Number of restarts of each version.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
 }
@@ -48,50 +47,58 @@ struct Line {
 
 /// Runs the benchmark and fails if the budget is exceeded.
 pub(super) async fn run(args: Args) -> Result<()> {
-    let lab = Lab::builder().nodes(NODES, NodeKind::Bare).start().await?;
-    lab.install_crds().await?;
-    lab.create_claims(args.vips).await?;
-    lab.start_speakers(&[]).await?;
-    lab.wait_announced(args.vips).await?;
-    lab.api_server().stop()?;
-    let node = lab.nodes().last().context("the lab has no nodes")?;
-    let samples = rounds::times("restart", 0..args.rounds, async |round| {
-        node.kill_speaker()?;
-        // Let the peers take over before the speaker returns.
-        lab.wait_announced(args.vips).await?;
-        node.start_speaker()?;
-        sleep(LOG_DELAY).await;
-        eventually(TIMEOUT, "the speaker has synced", async || {
-            sync_time(node, round, args.vips)
-        })
-        .await
+    let labs = Pair::create(async |version| {
+        let builder = Lab::builder().bare_nodes(NODES).crds();
+        let lab = builder.start_with(version.artifacts()?).await?;
+        lab.create_claims(args.vips).await?;
+        Ok(lab)
     })
     .await?;
-    let p50 = percentile(&samples, 50)?;
-    println!(
-        "State sync of {} VIPs after a restart without the API server: p50 {p50:?}, max {:?}; memory {} KiB",
-        args.vips,
-        percentile(&samples, 100)?,
-        node.speaker()?.resident_kib()?
-    );
-    ensure!(p50 <= LIMIT, "budget exceeded: p50 is above {LIMIT:?}");
-    Ok(())
+    // The speakers start only now, because creating the claims saturates the CPUs.
+    for lab in [&labs.baseline, &labs.current] {
+        lab.start_speakers(&[]).await?;
+        lab.wait_announced(args.vips).await?;
+        lab.api_server().stop()?;
+    }
+    let times = baseline::alternate("restart", usize::try_from(args.rounds)?, async |version| {
+        restart(labs.of(version), args.vips).await
+    })
+    .await?;
+    let mut table = Table::default();
+    let what = format!("state sync of {} VIPs without the API server", args.vips);
+    let longest = times.iter().map(|pair| pair.current).fold(0.0, f64::max);
+    baseline::judge(&mut table, &what, "ms", times, EVENT_BUDGET)?;
+    table.row(format!("{what}, maximum"), longest, "ms", None);
+    let resident = labs.current.node(RESTARTED)?.speaker()?.resident_kib()?;
+    table.row("speaker memory", resident as f64 / 1024.0, "MiB", None);
+    print!("\n{table}");
+    super::verdict(&table.excesses())
 }
 
-/// The time from joining to having synced all `vips` in the given restart, from the speaker's log.
-fn sync_time(node: &Node, restarts: u32, vips: u16) -> Result<Duration> {
+/// Restarts a speaker, and returns the milliseconds that it took to sync.
+async fn restart(lab: &Lab, vips: u16) -> Result<f64> {
+    let node = lab.node(RESTARTED)?;
+    let log_start = node.speaker()?.read_log()?.len();
+    node.kill_speaker()?;
+    // Let the peers take over before the speaker returns.
+    lab.wait_announced(vips).await?;
+    node.start_speaker()?;
+    sleep(LOG_DELAY).await;
+    let time = eventually(TIMEOUT, "the speaker has synced", async || {
+        sync_time(node, log_start, vips)
+    })
+    .await?;
+    Ok(time.as_secs_f64() * 1e3)
+}
+
+/// The time from joining to having synced all `vips`, from the speaker's log after `log_start` bytes.
+fn sync_time(node: &Node, log_start: usize, vips: u16) -> Result<Duration> {
     let log = node.speaker()?.read_log()?;
+    let log = log.get(log_start..).unwrap_or_default();
     let lines = log
         .lines()
         .filter_map(|line| serde_json::from_str::<Line>(line).ok());
-    let mut lines = lines.skip_while({
-        // Skip the initial start and earlier restarts.
-        let mut starts = 0;
-        move |line| {
-            starts += u32::from(line.event == JOINING);
-            starts <= restarts + 1
-        }
-    });
+    let mut lines = lines.skip_while(|line| line.event != JOINING);
     let first = lines.next().context("the speaker has not started joining")?;
     let last = lines.find(|line| line.event == SYNCED);
     let last = last.context("the speaker has not synced yet")?;

@@ -38,7 +38,7 @@ pub struct Args {
     /// Requests per latency measurement.
     #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(100..))]
     rounds: u32,
-    /// Takeovers of one VIP. Bulk takeovers are repeated as often, but at most ten times.
+    /// Takeovers to measure. One VIP is taken over at least 15 times, and 1,000 VIPs at most ten times.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..))]
     takeovers: u16,
 }

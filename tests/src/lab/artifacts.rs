@@ -15,6 +15,8 @@ const VARIABLE: &str = "FERROLB_ARTIFACTS";
 #[derive(Clone, Debug)]
 pub struct Artifacts {
     directory: PathBuf,
+    /// The directory of FerroLB's binaries for the host.
+    programs: PathBuf,
     pub(super) omits_product_images: bool,
     kc: String,
     arch: Arch,
@@ -27,6 +29,7 @@ impl Artifacts {
             bail!("{VARIABLE} is not set: run through `cargo xtask test`, which builds what a lab needs");
         };
         let artifacts = Self {
+            programs: PathBuf::from(&directory),
             directory: directory.into(),
             omits_product_images: false,
             kc: "kc".to_owned(),
@@ -78,7 +81,7 @@ impl Artifacts {
 
     fn product(&self, name: &str) -> PathBuf {
         match self.arch {
-            Arch::HOST => self.directory.join(name),
+            Arch::HOST => self.programs.join(name),
             foreign => self.directory.join(foreign.name()).join(name),
         }
     }
@@ -110,13 +113,13 @@ impl Artifacts {
         Ok(directory)
     }
 
-    /// The directory of a release's speaker and proxy, built as they are shipped.
-    pub fn optimized_release(&self, name: &str) -> Result<PathBuf> {
-        let directory = self.directory.join(format!("optimized-{name}"));
-        if !directory.exists() {
-            bail!("release {name} has no optimized build: run `cargo xtask bench idle`");
+    /// Selects a release's controller, speaker and proxy, built as they are shipped. The images stay the same.
+    pub fn optimized_release(mut self, name: &str) -> Result<Self> {
+        self.programs = self.directory.join(format!("optimized-{name}"));
+        if !self.programs.exists() {
+            bail!("release {name} has no optimized build: run through `cargo xtask bench`");
         }
-        Ok(directory)
+        Ok(self)
     }
 
     /// The allocator benchmark.

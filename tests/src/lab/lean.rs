@@ -1,7 +1,7 @@
 //! Saves and distributes CPU time in the default test suite.
 //!
 //! The default test suite starts over 100 control planes, and spends most of its CPU time on that. The demo, the
-//! benchmarks and `cargo xtask test --full` use stock ones, and normal priorities.
+//! benchmarks and `cargo xtask test --full` use stock ones, and by default normal priorities.
 
 use super::process::Launch;
 
@@ -40,6 +40,6 @@ pub(super) fn trim(component: Launch) -> Launch {
 /// Lets a process on the path of a time limit run as if its node had CPUs of its own. The default suite saturates the
 /// machine with unoptimized code, which would otherwise delay the process for hundreds of milliseconds.
 pub(super) fn prioritize(mut launch: Launch) -> Launch {
-    launch.has_priority = is_requested();
+    launch.has_priority |= is_requested();
     launch
 }

@@ -26,8 +26,6 @@ const BASELINE_START: u32 = u32::from_be_bytes([198, 19, 0, 0]);
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// The controller's limit on in-flight requests, which the pool edit baseline also uses.
 const MAX_IN_FLIGHT: usize = 16;
-/// The Service that is created while the controller is down.
-const LATE_SERVICE: &str = "meanwhile";
 
 /// Makes the same writes without a controller, then cleans up. Returns the time to create everything and the time
 /// to patch each claim once.
@@ -105,32 +103,27 @@ pub(super) async fn allocate(lab: &Lab, controller: &Controller, bulk: Bulk) -> 
     Ok(elapsed)
 }
 
-/// Kills and restarts the controller. Returns the time to allocate a Service created while it was down, and the
-/// time for a plain client to list all Services and claims.
+/// Kills and restarts the controller. Returns the time to allocate the Service `name`, created while it was down.
 ///
 /// The controller reconciles the new Service last, after all that already have an address.
-pub(super) async fn restart(lab: &Lab, controller: &mut Controller, bulk: Bulk) -> Result<[Duration; 2]> {
+pub(super) async fn restart(
+    lab: &Lab,
+    controller: &mut Controller,
+    bulk: Bulk,
+    name: &str,
+) -> Result<Duration> {
     let api: Api<Service> = Api::namespaced(lab.client(), &served(bulk));
-    let started = clock::now();
-    Api::<Service>::all(lab.client())
-        .list(&ListParams::default())
-        .await?;
-    Api::<AddressClaim>::all(lab.client())
-        .list(&ListParams::default())
-        .await?;
-    let listed = started.elapsed();
     controller.kill()?;
-    api.create(&PostParams::default(), &service(LATE_SERVICE)?)
-        .await?;
+    api.create(&PostParams::default(), &service(name)?).await?;
     let started = clock::now();
     controller.start()?;
     as_soon_as(TIMEOUT, "the new Service has an address", async || {
-        let service = api.get(LATE_SERVICE).await?;
+        let service = api.get(name).await?;
         ensure!(!ingress(&service)?.is_empty(), "it has no address");
         Ok(())
     })
     .await?;
-    Ok([started.elapsed(), listed])
+    Ok(started.elapsed())
 }
 
 /// Renames the pool's advertisement. Returns the time until every claim has the new name.

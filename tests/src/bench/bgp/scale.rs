@@ -13,18 +13,23 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use super::{Args, Subject};
+use crate::bench::baseline::{self, EVENT_BUDGET, Pair, Version};
 use crate::bench::percentile;
 use crate::bench::rounds::{self, share};
 use crate::bench::table::Table;
 use crate::bgp::conventional::Fleet;
-use crate::bgp::{self, NAME, Router, Speakers};
+use crate::bgp::{self, NAME, Router, Software, Speakers};
 use crate::lab::node::Node;
 use crate::lab::{Lab, as_soon_as, clock, eventually};
 use crate::timeouts::SETTLING;
 
 const ADDRESSES: u16 = 10_000;
-const MAX_MILLIS: f64 = 1000.0;
+/// For each router, in the comparisons with the baseline release.
+const PAIRS: usize = 5;
 const MAX_ADDED_MIB: f64 = 5.0;
+
+/// For a router to remove a closed session's routes, which would slow the next sample.
+const WITHDRAWAL: Duration = Duration::from_secs(1);
 
 /// The only node's speaker.
 struct Sender<'a> {
@@ -55,61 +60,114 @@ pub(super) async fn measure(args: &Args, table: &mut Table) -> Result<()> {
     }
     drop(lab);
     if args.rounds > 0 {
-        fail_over(args, table).await?;
+        compare_advertisement(args, table).await?;
+        compare_failover(args, table).await?;
     }
     Ok(())
 }
 
-/// The time from a cut cable until the router's kernel has no route through that node.
-async fn fail_over(args: &Args, table: &mut Table) -> Result<()> {
-    let lab = Lab::builder().bare_nodes(3).crds().start().await?;
+async fn start(nodes: u8, version: Version) -> Result<Lab> {
+    let builder = Lab::builder().bare_nodes(nodes).crds();
+    let lab = builder.start_with(version.artifacts()?).await?;
     lab.store_routed_claims(Family::V4, ADDRESSES).await?;
     lab.put::<BGPAdvertisement>(NAME, json!({})).await?;
-    lab.put::<BGPPeer>(NAME, bgp::peer()).await?;
     lab.start_speakers(&[]).await?;
-    let (host, node) = (lab.router()?, lab.node("n1")?);
-    // The routes through `n1`, and all their next hops.
-    let count = || {
-        let (routes, own) = (
-            host.exec("ip", &["-4", "route"])?,
-            format!("via {} ", node.lan().ipv4()),
-        );
-        anyhow::Ok((
-            routes.matches(&own).count(),
-            routes.matches("nexthop via").count(),
-        ))
-    };
-    let all = usize::from(ADDRESSES);
-    for (index, &software) in args.routers.iter().enumerate() {
-        let _router = Router::start(&lab, lab.router()?, software, NAME).await?;
-        let rounds = share(args.rounds, index, args.routers.len()).len().clamp(1, 3);
-        let times = rounds::times("failover", 0..rounds, async |_| {
-            eventually(SETTLING, "the router uses all nodes", async || {
-                ensure!(count()? == (all, 3 * all));
-                Ok(())
-            })
-            .await?;
-            let cut = clock::now();
-            node.cut_link()?;
-            // Reading the table competes with the router for the CPUs, so it starts late.
-            sleep(Duration::from_millis(400)).await;
-            let time = eventually(SETTLING, "the router has left the node", async || {
-                ensure!(count()?.0 == 0);
-                Ok(cut.elapsed())
-            })
-            .await?;
-            node.restore_link()?;
-            Ok(time)
+    Ok(lab)
+}
+
+/// Also creates the `BGPPeer`, which the plugin needs.
+async fn start_router(lab: &Lab, software: Software) -> Result<Router> {
+    lab.put::<BGPPeer>(NAME, bgp::peer()).await?;
+    Router::start(lab, lab.router()?, software, NAME).await
+}
+
+async fn compare_advertisement(args: &Args, table: &mut Table) -> Result<()> {
+    let labs = Pair::create(async |version| start(1, version).await).await?;
+    for &software in &args.routers {
+        let routers = Pair::create(async |version| {
+            let router = start_router(labs.of(version), software).await?;
+            labs.of(version).remove::<BGPPeer>(NAME).await?;
+            Ok(router)
         })
         .await?;
-        let slowest = percentile(&times, 100)?;
-        let name = format!(
-            "{}: {ADDRESSES} addresses fail over, max",
-            Subject::FerroLb.with_router(software)
-        );
-        table.row(name, slowest.as_secs_f64() * 1e3, "ms", Some(MAX_MILLIS));
+        let times = baseline::alternate("advertisement", PAIRS, async |version| {
+            let lab = labs.of(version);
+            let sender = Sender {
+                lab,
+                node: lab.node("n1")?,
+                speakers: Speakers::FerroLb,
+            };
+            let time = sender.advertise(routers.of(version)).await?;
+            sender.connect(false).await?;
+            sleep(WITHDRAWAL).await;
+            Ok(time.as_secs_f64() * 1e3)
+        })
+        .await?;
+        let name = Subject::FerroLb.with_router(software);
+        let what = format!("{name}: {ADDRESSES} addresses advertised");
+        baseline::judge(table, &what, "ms", times, EVENT_BUDGET)?;
     }
     Ok(())
+}
+
+async fn compare_failover(args: &Args, table: &mut Table) -> Result<()> {
+    let labs = Pair::create(async |version| start(3, version).await).await?;
+    for &software in &args.routers {
+        let _routers = Pair::create(async |version| {
+            let router = start_router(labs.of(version), software).await?;
+            wait_all_routes(labs.of(version)).await?;
+            Ok(router)
+        })
+        .await?;
+        let times = baseline::alternate("failover", PAIRS, async |version| {
+            fail_over(labs.of(version)).await
+        })
+        .await?;
+        let name = Subject::FerroLb.with_router(software);
+        let what = format!("{name}: {ADDRESSES} addresses fail over");
+        let longest = times.iter().map(|pair| pair.current).fold(0.0, f64::max);
+        baseline::judge(table, &what, "ms", times, EVENT_BUDGET)?;
+        table.row(format!("{what}, max"), longest, "ms", None);
+    }
+    Ok(())
+}
+
+/// The milliseconds from a cut cable until the router's kernel has no route through that node.
+async fn fail_over(lab: &Lab) -> Result<f64> {
+    let node = lab.node("n1")?;
+    wait_all_routes(lab).await?;
+    let cut = clock::now();
+    node.cut_link()?;
+    // Reading the table competes with the router for the CPUs, so it starts late.
+    sleep(Duration::from_millis(400)).await;
+    let time = eventually(SETTLING, "the router has left the node", async || {
+        ensure!(count_routes(lab)?.0 == 0);
+        Ok(cut.elapsed())
+    })
+    .await?;
+    node.restore_link()?;
+    // The recovery must not slow the other lab's sample.
+    wait_all_routes(lab).await?;
+    Ok(time.as_secs_f64() * 1e3)
+}
+
+async fn wait_all_routes(lab: &Lab) -> Result<()> {
+    let all = usize::from(ADDRESSES);
+    eventually(SETTLING, "the router uses all nodes", async || {
+        ensure!(count_routes(lab)? == (all, 3 * all));
+        Ok(())
+    })
+    .await
+}
+
+/// The routes through `n1`, and the next hops of all routes.
+fn count_routes(lab: &Lab) -> Result<(usize, usize)> {
+    let routes = lab.router()?.exec("ip", &["-4", "route"])?;
+    let own = format!("via {} ", lab.node("n1")?.lan().ipv4());
+    Ok((
+        routes.matches(&own).count(),
+        routes.matches("nexthop via").count(),
+    ))
 }
 
 impl Sender<'_> {
@@ -122,9 +180,7 @@ impl Sender<'_> {
             if rounds.is_empty() {
                 continue;
             }
-            // The plugin needs the BGPPeer.
-            self.lab.put::<BGPPeer>(NAME, bgp::peer()).await?;
-            let router = Router::start(self.lab, self.lab.router()?, software, NAME).await?;
+            let router = start_router(self.lab, software).await?;
             self.lab.remove::<BGPPeer>(NAME).await?;
             let times = rounds::times("advertisement", rounds, async |_| {
                 let time = self.advertise(&router).await?;
@@ -137,9 +193,9 @@ impl Sender<'_> {
                 "{}: {ADDRESSES} addresses advertised",
                 subject.with_router(software)
             );
-            for (what, percent, budget) in [("p50", 50, None), ("max", 100, subject.budget(MAX_MILLIS))] {
+            for (what, percent) in [("p50", 50), ("max", 100)] {
                 let millis = percentile(&times, percent)?.as_secs_f64() * 1e3;
-                table.row(format!("{name}, {what}"), millis, "ms", budget);
+                table.row(format!("{name}, {what}"), millis, "ms", None);
             }
         }
         let name = format!("{}: memory with {ADDRESSES} addresses", subject.as_str());

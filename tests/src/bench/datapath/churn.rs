@@ -2,6 +2,7 @@
 //!
 //! One pod per node answers for all of the node's endpoints. No kube-proxy runs.
 
+use std::cell::Cell;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -10,9 +11,9 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::announced::echo;
-use super::median;
 use super::proxy::Proxy;
 use super::service::{self, APP, Path, Pod, Target};
+use crate::bench::baseline::{self, EVENT_BUDGET, Pair, Version};
 use crate::bench::rounds;
 use crate::bench::table::Table;
 use crate::chart;
@@ -24,7 +25,10 @@ const NODES: [(&str, u8); 3] = [(ENTRY, 128), ("n2", 129), ("n3", 130)];
 const ENTRY: &str = "n1";
 
 const SERVICES: u16 = 1_000;
-const CHANGES: u16 = 15;
+
+/// A sample is the mean of this many changes, so that it includes the slow ones.
+const CHANGES: u16 = 6;
+const PAIRS: usize = 5;
 
 /// The number of a further Service, which has the flows.
 const UDP_SERVICE: u16 = SERVICES;
@@ -34,14 +38,52 @@ const PORTS_PER_CLIENT: u32 = 50_000;
 pub(super) struct Cluster {
     proxies: Vec<Proxy>,
     pods: Vec<Pod>,
-    changes: u16,
+    changes: Cell<u16>,
     lab: Lab,
 }
 
+pub(super) async fn measure_churn(table: &mut Table, clusters: &Pair<Cluster>) -> Result<()> {
+    let case = format!("{SERVICES} placements");
+    measure_changes(table, clusters, &case).await?;
+    clusters.current.report_memory(table, &case)
+}
+
+pub(super) async fn measure_flows(table: &mut Table, clusters: &Pair<Cluster>, flows: u32) -> Result<()> {
+    clusters.baseline.open_flows(flows)?;
+    clusters.current.open_flows(flows)?;
+    let case = format!("{SERVICES} placements and {flows} flows");
+    measure_changes(table, clusters, &case).await?;
+    clusters.current.remove_pod(table, flows).await?;
+    clusters.current.report_memory(table, &case)
+}
+
+async fn measure_changes(table: &mut Table, clusters: &Pair<Cluster>, case: &str) -> Result<()> {
+    println!("Adding an endpoint every second.");
+    let pairs = baseline::alternate(case, PAIRS, async |version| {
+        clusters.of(version).add_endpoints().await
+    })
+    .await?;
+    let what = format!("apply an endpoint change with {case}");
+    let means = pairs
+        .iter()
+        .map(|pair| pair.map(|times| times.iter().sum::<f64>() / f64::from(CHANGES)));
+    baseline::judge(table, &what, "ms", means, EVENT_BUDGET)?;
+    let longest = pairs
+        .into_iter()
+        .flat_map(|pair| pair.current)
+        .fold(0.0, f64::max);
+    table.row(format!("{what}, maximum"), longest, "ms", None);
+    Ok(())
+}
+
 impl Cluster {
-    pub(super) async fn start() -> Result<Self> {
+    pub(super) async fn start(version: Version) -> Result<Self> {
         println!("Creating {SERVICES} Services with different placements.");
-        let lab = Lab::builder().bare_nodes(3).crds().start().await?;
+        let lab = Lab::builder()
+            .bare_nodes(3)
+            .crds()
+            .start_with(version.artifacts()?)
+            .await?;
         lab.create_namespace(product::NAMESPACE).await?;
         let mut pods = Vec::new();
         for (name, network) in NODES {
@@ -67,7 +109,7 @@ impl Cluster {
         let cluster = Self {
             proxies,
             pods,
-            changes: 0,
+            changes: Cell::new(0),
             lab,
         };
         for (_, address) in placement(0) {
@@ -76,21 +118,10 @@ impl Cluster {
         Ok(cluster)
     }
 
-    pub(super) async fn measure_churn(&mut self, table: &mut Table) -> Result<()> {
-        let case = format!("{SERVICES} placements");
-        self.measure_changes(table, &case).await?;
-        self.report_memory(table, &case)
-    }
-
     /// The flows are UDP, because the proxy deletes their conntrack entries when their pod is removed.
-    pub(super) async fn measure_flows(&mut self, table: &mut Table, flows: u32) -> Result<()> {
-        println!("Opening {flows} flows.");
+    async fn remove_pod(&self, table: &mut Table, flows: u32) -> Result<()> {
         let host = self.lab.node("n2")?.netns()?;
-        host.sysctl(&[("net/netfilter/nf_conntrack_udp_timeout", "600")])?;
         let tracked = || anyhow::Ok(host.exec("conntrack", &["-C"])?.trim().parse::<u32>()?);
-        self.open_flows(flows)?;
-        let case = format!("{SERVICES} placements and {flows} flows");
-        self.measure_changes(table, &case).await?;
         let before = tracked()?;
         ensure!(before >= flows, "the pod's node tracks only {before} flows");
         let ([_, slice, _], started) = (udp_objects(&self.lab, "n3")?, clock::now());
@@ -103,10 +134,13 @@ impl Cluster {
         .await?;
         let what = format!("delete the {flows} flows of a removed pod");
         table.row(what, started.elapsed().as_secs_f64() * 1e3, "ms", None);
-        self.report_memory(table, &case)
+        Ok(())
     }
 
     fn open_flows(&self, flows: u32) -> Result<()> {
+        println!("Opening {flows} flows.");
+        let host = self.lab.node("n2")?.netns()?;
+        host.sysctl(&[("net/netfilter/nf_conntrack_udp_timeout", "600")])?;
         let (client, server) = (self.lab.remote_host()?, self.target(UDP_SERVICE).address());
         client.netns().ip(&["route add local 198.51.100.128/25 dev lo"])?;
         client.netns().run(|| {
@@ -119,22 +153,21 @@ impl Cluster {
         })
     }
 
-    async fn measure_changes(&mut self, table: &mut Table, case: &str) -> Result<()> {
-        println!("Adding an endpoint every second.");
+    /// Returns the milliseconds of each change.
+    async fn add_endpoints(&self) -> Result<Vec<f64>> {
         let mut ticks = tokio::time::interval(Duration::from_secs(1));
-        let changes = (self.changes..self.changes + CHANGES).zip(NODES.into_iter().cycle());
-        self.changes += CHANGES;
+        let first = self.changes.get();
+        self.changes.set(first + CHANGES);
+        let changes = (first..first + CHANGES).zip(NODES.into_iter().cycle());
         let times = rounds::run("endpoint change", changes, async |(change, node)| {
             ticks.tick().await;
             // The stride visits small and large Services, and none twice.
             self.add_endpoint(change * 337 % SERVICES, node).await
         })
         .await?;
-        let what = format!("apply an endpoint change with {case}");
-        table.row(format!("{what}, p50"), median(times.clone())?, "ms", None);
-        let longest = times.into_iter().fold(0.0, f64::max);
-        table.row(format!("{what}, maximum"), longest, "ms", Some(1300.0));
-        Ok(())
+        // The other proxies finish the last change before the next cluster is measured.
+        ticks.tick().await;
+        Ok(times)
     }
 
     /// Returns the milliseconds from the write until a connection reaches the new endpoint.

@@ -2,13 +2,15 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use tokio::time::sleep;
 
 use super::announced::{DNS, ECHO, HTTP, POOL, Service};
-use super::switch;
+use super::{median, switch};
+use crate::bench::baseline::{self, EVENT_BUDGET, Version};
 use crate::bench::table::Table;
 use crate::lab::traffic::{Log, Rate, Traffic};
 use crate::lab::{APP_PORT, Lab, clock, eventually, product};
@@ -17,8 +19,14 @@ use crate::timeouts::SETTLING;
 /// The size that idle traffic is compared with.
 const SMALLEST: u8 = 3;
 
-/// Larger clusters saturate two cores, so their outage measures the machine.
-const LARGEST_TIMED: u8 = 40;
+/// Up to this size, timers set the outage. A failure in a larger cluster can saturate two cores.
+const LARGEST_UNSATURATED: u8 = 10;
+
+/// Beyond this size, the outage measures only the machine, and has no budget.
+const LARGEST_COMPARED: u8 = 40;
+
+/// Each sample of the outage needs a new cluster.
+const PAIRS: usize = 3;
 
 const OWNER: &str = "n1";
 
@@ -44,6 +52,12 @@ struct Cluster<'a> {
     newest: &'a str,
 }
 
+struct Sample {
+    /// Per second and node.
+    idle_frames: f64,
+    outage_millis: f64,
+}
+
 pub(super) async fn measure(table: &mut Table, sizes: &[u8]) -> Result<()> {
     let idle = measure_size(table, SMALLEST).await?;
     for &size in sizes.iter().filter(|size| **size != SMALLEST) {
@@ -60,13 +74,38 @@ pub(super) async fn measure(table: &mut Table, sizes: &[u8]) -> Result<()> {
 
 /// Returns the idle frames per second and node.
 async fn measure_size(table: &mut Table, size: u8) -> Result<f64> {
-    println!("A cluster of {size} nodes.");
+    let what = format!("{size} nodes: outage when an owner with a pod dies");
+    let is_saturated = size > LARGEST_UNSATURATED;
+    if !is_saturated || size > LARGEST_COMPARED {
+        let sample = run_cluster(table, size, Version::Current).await?;
+        table.row(what, sample.outage_millis, "ms", (!is_saturated).then_some(500.0));
+        return Ok(sample.idle_frames);
+    }
+    let samples = baseline::alternate(&what, PAIRS, async |version| match version {
+        Version::Current => run_cluster(table, size, version).await,
+        Version::Baseline => run_cluster(&mut Table::default(), size, version).await,
+    })
+    .await?;
+    let outages = samples.iter().map(|pair| pair.map(|sample| sample.outage_millis));
+    baseline::judge(table, &what, "ms", outages, EVENT_BUDGET)?;
+    median(samples.iter().map(|pair| pair.current.idle_frames))
+}
+
+/// Also adds the rows that count frames and queries.
+async fn run_cluster(table: &mut Table, size: u8, version: Version) -> Result<Sample> {
+    println!("{version:?}: a cluster of {size} nodes.");
     let builder = Lab::builder().bare_nodes(size).pool(&[POOL]);
-    let lab = builder.controllers(1, &[]).start().await?;
+    let lab = builder
+        .controllers(1, &[])
+        .start_with(version.artifacts()?)
+        .await?;
     // The proxies start first. Beside dozens of joining speakers, their watches would time out on a small machine.
     lab.start_datapath(&[]).await?;
     for node in lab.nodes() {
-        node.launch_speaker(product::speaker(lab.home(), node, &[])?)?;
+        let mut speaker = product::speaker(lab.home(), node, &[])?;
+        // Real nodes have their own CPUs. Here all proxies react to a failure at once, and can starve the new owner.
+        speaker.has_priority = size > LARGEST_UNSATURATED;
+        node.launch_speaker(speaker)?;
         sleep(STAGGER).await;
     }
     for node in lab.nodes() {
@@ -77,18 +116,19 @@ async fn measure_size(table: &mut Table, size: u8) -> Result<f64> {
         service: Service::create(&lab, "bench", "Cluster", [APP_PORT; 2]).await?,
         newest: &format!("n{size}"),
     };
-    let idle = cluster.measure_two_pods(table).await?;
+    let idle_frames = cluster.measure_two_pods(table).await?;
     let frames = cluster.frames_after_scale_up().await?;
     let what = format!("packet of the worst of {CONNECTIONS} connections after a scale-up");
     table.row(cluster.label(&what), frames, "frames", FRAMES);
-    let outage = cluster.outage().await?.as_secs_f64() * 1e3;
-    table.row(
-        cluster.label("outage when an owner with a pod dies"),
-        outage,
-        "ms",
-        (size <= LARGEST_TIMED).then_some(500.0),
-    );
-    Ok(idle)
+    let outage_millis = cluster.outage().await?.as_secs_f64() * 1e3;
+    // A lab panics when it is dropped if its packet oracle finds a violation.
+    if version == Version::Baseline && catch_unwind(AssertUnwindSafe(|| drop(lab))).is_err() {
+        println!("That violation is the baseline's, so it is no regression.");
+    }
+    Ok(Sample {
+        idle_frames,
+        outage_millis,
+    })
 }
 
 impl Cluster<'_> {

@@ -1,6 +1,7 @@
 //! Starts a proxy, and reads its log and its rules.
 
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -45,9 +46,13 @@ pub(super) struct PeerChanged {
 
 impl Proxy {
     pub(super) fn start(lab: &Lab, node: &str) -> Result<Self> {
+        Self::start_from(lab, node, lab.artifacts().proxy())
+    }
+
+    pub(super) fn start_from(lab: &Lab, node: &str, program: PathBuf) -> Result<Self> {
         let (name, netns) = (format!("proxy-{node}"), lab.node(node)?.netns()?);
         let log_start = std::fs::read(lab.home().log(&name)).map_or(0, |log| log.len());
-        let launch = Launch::new(name, &netns, lab.artifacts().proxy()).args([
+        let launch = Launch::new(name, &netns, program).args([
             format!("--node-name={node}"),
             format!("--kubeconfig={}", lab.home().pki("admin.kubeconfig").display()),
             format!("--namespace={}", product::NAMESPACE),

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::proxy::Proxy;
 use super::service::{self, Path, Pod, Target};
 use super::{Comparison, NODES, median, tcp};
-use crate::bench::rounds;
+use crate::bench::baseline::{self, EVENT_BUDGET, Version};
 use crate::bench::table::Table;
 use crate::lab::node::NodeKind;
 use crate::lab::{Lab, clock, eventually, product};
@@ -30,7 +30,11 @@ const HIDE_API_SERVER: &str = "table bridge bench { chain forward {
 }; }";
 
 const FAILURE_SERVICES: u16 = 1_000;
-const FAILURES: usize = 10;
+/// In each sample.
+const FAILURES: usize = 3;
+
+/// For each pair of samples, the entry node runs the proxy of each version in turn.
+const PAIRS: usize = 5;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -41,6 +45,13 @@ pub(super) struct Cluster {
     pods: [Pod; 2],
     services: u16,
     lab: Lab,
+}
+
+/// The milliseconds that a new proxy spent on programming, and those from its start until it was done.
+#[derive(Clone, Copy)]
+struct Start {
+    programming: f64,
+    total: f64,
 }
 
 impl Cluster {
@@ -68,12 +79,22 @@ impl Cluster {
 
     pub(super) async fn measure_failure(&mut self, table: &mut Table) -> Result<()> {
         self.grow(FAILURE_SERVICES).await?;
-        println!("Disconnecting a node {FAILURES} times.");
-        let times = rounds::run("dead node", 0..FAILURES, async |_| self.remove_node().await).await?;
+        println!(
+            "Disconnecting a node {} times for each version.",
+            PAIRS * FAILURES
+        );
+        let times = baseline::alternate("dead node", PAIRS, async |version| {
+            self.restart_entry(version, true).await?;
+            self.wait_in_use(self.proxies.iter().skip(1), "n1").await?;
+            let mut times = Vec::new();
+            for _ in 0..FAILURES {
+                times.push(self.remove_node().await?);
+            }
+            median(times)
+        })
+        .await?;
         let what = format!("remove a dead node with {FAILURE_SERVICES} Services");
-        table.row(format!("{what}, p50"), median(times.clone())?, "ms", None);
-        let longest = times.into_iter().fold(0.0, f64::max);
-        table.row(format!("{what}, maximum"), longest, "ms", Some(50.0));
+        baseline::judge(table, &what, "ms", times, EVENT_BUDGET)?;
         let what = format!("proxy memory with {FAILURE_SERVICES} Services");
         table.row(what, self.entry()?.resident_mib()?, "MiB", Some(20.0));
         Ok(())
@@ -82,15 +103,23 @@ impl Cluster {
     pub(super) async fn measure_scale(&mut self, table: &mut Table, services: u16) -> Result<()> {
         self.grow(services).await?;
         println!("Programming {services} Services.");
-        for (is_emptied, case) in [(false, "over the previous rules"), (true, "into an empty kernel")] {
-            let [programming, total] = self.restart_entry(is_emptied).await?;
-            table.row(
-                format!("program {services} Services {case}"),
-                programming,
-                "ms",
-                Some(1000.0),
-            );
-            table.row("the same from process start", total, "ms", None);
+        let starts = baseline::alternate("programming", PAIRS, async |version| {
+            // In this order, each version starts over its own rules.
+            let empty = self.restart_entry(version, true).await?;
+            Ok((empty, self.restart_entry(version, false).await?))
+        })
+        .await?;
+        let empty = Vec::from_iter(starts.iter().map(|pair| pair.map(|&(empty, _)| empty)));
+        let filled = Vec::from_iter(starts.iter().map(|pair| pair.map(|&(_, filled)| filled)));
+        for (starts, case) in [
+            (empty, "into an empty kernel"),
+            (filled, "over the previous rules"),
+        ] {
+            let what = format!("program {services} Services {case}");
+            let times = starts.iter().map(|pair| pair.map(|start| start.programming));
+            baseline::judge(table, &what, "ms", times, EVENT_BUDGET)?;
+            let total = median(starts.iter().map(|pair| pair.current.total))?;
+            table.row(format!("{what}, from process start"), total, "ms", None);
         }
         let resident = self.entry()?.resident_mib()?;
         table.row(
@@ -160,8 +189,8 @@ impl Cluster {
         Ok(applied.duration_since(detected).as_secs_f64() * 1e3)
     }
 
-    /// Returns the milliseconds that the new process spent on programming, and those from its start until it was done.
-    async fn restart_entry(&mut self, is_emptied: bool) -> Result<[f64; 2]> {
+    async fn restart_entry(&mut self, version: Version, is_emptied: bool) -> Result<Start> {
+        let program = version.artifacts()?.proxy();
         self.wait_in_use(self.proxies.iter().take(2), "n3").await?;
         drop(self.proxies.remove(0));
         if is_emptied {
@@ -169,14 +198,15 @@ impl Cluster {
             node.exec("nft", &["delete", "table", "ip", "ferrolb"])?;
         }
         let started = Timestamp::try_from(clock::wall_clock())?;
-        self.proxies.insert(0, Proxy::start(&self.lab, "n1")?);
+        self.proxies
+            .insert(0, Proxy::start_from(&self.lab, "n1", program)?);
         self.entry()?.wait_steering(self.services, self.services).await?;
         let updates = self.entry()?.applied()?;
         let done = updates.last().context("no rules were applied")?.timestamp;
-        Ok([
-            updates.iter().map(|update| update.elapsed_ms).sum(),
-            done.duration_since(started).as_secs_f64() * 1e3,
-        ])
+        Ok(Start {
+            programming: updates.iter().map(|update| update.elapsed_ms).sum(),
+            total: done.duration_since(started).as_secs_f64() * 1e3,
+        })
     }
 
     /// Adds Services. The proxies are stopped meanwhile, because their watches could miss some.

@@ -1,18 +1,18 @@
-//! Compares Services with one pod with the last release that ignores their pods.
+//! Compares Services with one pod with the baseline release. Its figures are printed, and set no budget.
 //!
-//! That release is built without optimization, so the baseline for memory is the current speaker without EndpointSlices.
+//! The memory that pods add is measured against the current speaker without EndpointSlices.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use crate::bench::baseline::RELEASE;
 use crate::bench::datapath::service::{Path, objects};
 use crate::lab::Lab;
 use crate::one_pod::{Event, Figure, Site};
 use crate::release::Release;
 
-const BASELINE: &str = "0.6.0";
 const SERVICES: u16 = 1_000;
 
 /// Returns the budget violations.
@@ -23,7 +23,7 @@ pub(super) async fn measure() -> Result<Vec<String>> {
     );
     println!("\nMemory: {text}.");
     let mut excesses = Vec::from_iter((with > without + without / 4).then_some(text));
-    let baseline = Release::all().find(|it| it.name == BASELINE).context(BASELINE)?;
+    let baseline = Release::all().find(|it| it.name == RELEASE).context(RELEASE)?;
     println!(
         "\nNine applications with one pod each, on three nodes. Each holds TCP and UDP sessions in both families."
     );
@@ -32,7 +32,7 @@ pub(super) async fn measure() -> Result<Vec<String>> {
             run(has_datapath, Some(&baseline)).await?,
             run(has_datapath, None).await?,
         );
-        println!("\n| {mode} | {BASELINE} | now |\n|---|---|---|");
+        println!("\n| {mode} | {RELEASE} | now |\n|---|---|---|");
         for (old, new) in old.iter().zip(&new) {
             println!("| {} | {} | {} |", new.name, old.value, new.value);
             excesses.extend(new.excess().map(|excess| format!("{mode}: {excess}")));

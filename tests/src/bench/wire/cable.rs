@@ -25,6 +25,13 @@ const CLIENT_MAC: MacAddress = MacAddress([2, 0xfe, 0, 0, 0xff, 1]);
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The clients' links to the node that owns the VIPs, and to a node with no speaker.
+pub(super) struct Links<'a> {
+    pub(super) owner: &'a Node,
+    pub(super) to_owner: FramePort,
+    pub(super) to_idle: FramePort,
+}
+
 /// Connects a node and a client with a veth pair.
 pub(super) fn connect(node: &Node, client: &Host) -> Result<()> {
     node.netns()?.ip(&[

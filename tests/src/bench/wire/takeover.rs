@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::{NO_RATE_LIMIT, log_lines, measure_memory, micros};
+use crate::bench::baseline::{self, EVENT_BUDGET, Pair, Version};
 use crate::bench::rounds;
 use crate::bench::table::Table;
 use crate::lab::frames::FramePort;
@@ -23,6 +24,9 @@ use crate::lab::{Lab, clock, eventually};
 /// The size and the most rounds of the bulk takeover.
 const VIPS: u16 = 1000;
 const BULK_ROUNDS: usize = 10;
+
+/// The fewest takeovers of one VIP whose median is compared with the baseline.
+const MIN_PAIRS: usize = 15;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -59,41 +63,47 @@ pub(super) async fn measure(table: &mut Table, rounds: usize) -> Result<()> {
     Ok(())
 }
 
-/// Repeatedly kills the owner of one VIP in a two-node cluster.
+/// Repeatedly kills the owner of one VIP in a two-node cluster of each version.
 async fn one_by_one(table: &mut Table, rounds: usize) -> Result<()> {
-    let lab = start().await?;
-    let vips = lab.create_claims(1).await?;
-    let vip = *vips.first().context("no VIP")?;
-    let mut owner = lab.wait_owner(vip, None).await?;
-    let latencies = rounds::times("takeover", 0..rounds, async |_| {
-        let other = lab.nodes().iter().find(|node| node.name() != owner);
-        let other = other.context("expected two nodes")?;
-        let seen = watch(&lab, other, &vips)?;
-        lab.node(&owner)?.kill_speaker()?;
-        let latency = last_of(&seen.await??)?.duration_since(detected_at(other)?);
-        lab.node(&owner)?.start_speaker()?;
-        lab.node(&owner)?.wait_speaker_ready().await?;
-        owner = lab.wait_owner(vip, Some(&owner)).await?;
-        sleep(WARM_UP).await;
-        Ok(latency.unsigned_abs())
+    let clusters = Pair::create(async |version| {
+        let lab = start(version).await?;
+        let vip = lab.create_claims(1).await?.pop().context("no VIP")?;
+        Ok((lab, vip))
     })
     .await?;
-    for (percent, budget) in [(50, None), (99, Some(2000.0))] {
-        let latency = micros(&latencies, percent)?;
-        table.row(
-            format!("failure detection to first announcement, p{percent}"),
-            latency,
-            "µs",
-            budget,
-        );
-    }
+    let pairs = baseline::alternate("takeover", rounds.max(MIN_PAIRS), async |version| {
+        let (lab, vip) = clusters.of(version);
+        kill_owner(lab, *vip).await
+    })
+    .await?;
+    let what = "failure detection to first announcement";
+    let times = pairs.iter().map(|pair| pair.map(|time| time.as_secs_f64() * 1e6));
+    baseline::judge(table, what, "µs", times, EVENT_BUDGET)?;
+    let mut latencies = Vec::from_iter(pairs.iter().map(|pair| pair.current));
+    latencies.sort_unstable();
+    table.row(format!("{what}, p99"), micros(&latencies, 99)?, "µs", None);
     Ok(())
+}
+
+/// Returns the takeover time, once the killed speaker runs again.
+async fn kill_owner(lab: &Lab, vip: IpAddr) -> Result<Duration> {
+    let owner = lab.wait_owner(vip, None).await?;
+    let other = lab.nodes().iter().find(|node| node.name() != owner);
+    let other = other.context("expected two nodes")?;
+    let seen = watch(lab, other, &[vip])?;
+    lab.node(&owner)?.kill_speaker()?;
+    let latency = last_of(&seen.await??)?.duration_since(detected_at(other)?);
+    lab.node(&owner)?.start_speaker()?;
+    lab.node(&owner)?.wait_speaker_ready().await?;
+    lab.wait_owner(vip, Some(&owner)).await?;
+    sleep(WARM_UP).await;
+    Ok(latency.unsigned_abs())
 }
 
 /// Kills the speaker that owns all VIPs and returns the takeover time. Records that speaker's memory use in
 /// `memory`, if given.
 async fn all_at_once(mut memory: Option<&mut Table>, family: Family) -> Result<Duration> {
-    let lab = start().await?;
+    let lab = start(Version::Current).await?;
     let [first, second] = lab.nodes() else {
         bail!("expected two nodes");
     };
@@ -126,8 +136,11 @@ async fn all_at_once(mut memory: Option<&mut Table>, family: Family) -> Result<D
     Duration::try_from(latency).context("the announcement preceded failure detection")
 }
 
-async fn start() -> Result<Lab> {
-    let lab = Lab::builder().nodes(2, NodeKind::Bare).start().await?;
+async fn start(version: Version) -> Result<Lab> {
+    let lab = Lab::builder()
+        .nodes(2, NodeKind::Bare)
+        .start_with(version.artifacts()?)
+        .await?;
     lab.install_crds().await?;
     lab.start_speakers(&[NO_RATE_LIMIT]).await?;
     Ok(lab)

@@ -7,7 +7,9 @@ use anyhow::{Context, Result};
 use ferrolb_core::wire::ethernet::ETHER_TYPE_IPV4;
 use tokio::time::sleep;
 
-use super::cable::{CLIENT, NODE, request, resolve};
+use super::cable::{CLIENT, Links, NODE, request, resolve};
+use crate::bench::baseline::{self, PACKET_BUDGET, Pair};
+use crate::bench::median;
 use crate::bench::table::Table;
 use crate::lab::claims::neighbor_of;
 use crate::lab::clock;
@@ -16,39 +18,77 @@ use crate::lab::node::Node;
 use crate::lab::replay::repeat;
 
 /// The batch size and number of batches for measuring the kernel's cost.
-const BATCHES: (u16, usize) = (500, 500);
+const BATCHES: (u16, usize) = (500, 75);
 
 /// The rate per second and duration of requests for addresses between the VIPs.
-const FLOOD: (u32, Duration) = (100_000, Duration::from_secs(5));
+const FLOOD: (u32, Duration) = (100_000, Duration::from_secs(1));
 
-/// `port` leads to the node that owns `vips`, and `without` to a node with no speaker.
-pub(super) async fn measure(
-    table: &mut Table,
-    [port, without]: [&FramePort; 2],
-    node: &Node,
-    vips: &[Ipv4Addr],
-) -> Result<()> {
-    // Give both kernels a neighbor entry for the client, because each request costs an update of it.
-    for port in [port, without] {
-        resolve(port, &[NODE.into()])?;
+const PAIRS: usize = 9;
+
+/// One sample. CPU use is in percent of a core.
+struct Cost {
+    idle: f64,
+    /// What the flood adds in the speaker, and in the kernel.
+    speaker: f64,
+    kernel: f64,
+    requests_per_second: f64,
+    nanos_per_ipv4_packet: f64,
+}
+
+pub(super) async fn measure(table: &mut Table, links: &Pair<Links<'_>>, vips: &[Ipv4Addr]) -> Result<()> {
+    // Give every kernel a neighbor entry for the client, because each request costs an update of it.
+    for links in [&links.current, &links.baseline] {
+        resolve(&links.to_owner, &[NODE.into()])?;
+        resolve(&links.to_idle, &[NODE.into()])?;
     }
+    let costs = baseline::alternate("unrelated frames", PAIRS, async |version| {
+        sample(links.of(version), vips).await
+    })
+    .await?;
+    let idle = median(costs.iter().map(|pair| pair.current.idle))?;
+    table.row(format!("{} VIPs: idle CPU", vips.len()), idle, "%", None);
+    let reached = median(costs.iter().map(|pair| pair.current.requests_per_second))?;
+    let what = format!("extra CPU at {reached} unrelated ARP requests/s");
+    let extra = costs
+        .iter()
+        .map(|pair| pair.map(|cost| cost.speaker + cost.kernel));
+    baseline::judge(table, &what, "%", extra, PACKET_BUDGET)?;
+    let kernel = median(costs.iter().map(|pair| pair.current.kernel))?;
+    table.row("of that CPU, in the kernel filter", kernel, "%", None);
+    let each = costs
+        .iter()
+        .map(|pair| pair.map(|cost| cost.nanos_per_ipv4_packet));
+    baseline::judge(
+        table,
+        "kernel filter cost per IPv4 packet",
+        "ns",
+        each,
+        PACKET_BUDGET,
+    )
+}
+
+async fn sample(links: &Links<'_>, vips: &[Ipv4Addr]) -> Result<Cost> {
+    let Links {
+        owner: node,
+        to_owner: port,
+        to_idle: without,
+    } = links;
     let mut others = vips.iter().map(|vip| neighbor_of(*vip)).cycle();
     let ((), idle) = load_during(node, sleep(FLOOD.1)).await?;
     let send = || port.send(&request(CLIENT, others.next().context("no VIPs")?));
     let flood = async { repeat(FLOOD.0, |after| after < FLOOD.1, send) };
     let (reached, flooded) = load_during(node, flood).await?;
-    let (reached, of_speaker) = (reached?, (flooded - idle).max(0.0));
-    table.row(format!("{} VIPs: idle CPU", vips.len()), 100.0 * idle, "%", None);
     // The packet filter runs in the sender's context.
     let mut frame = request(CLIENT, others.next().context("no VIPs")?);
     let of_kernel = extra_time([port, without], &frame)? * f64::from(FLOOD.0);
-    let what = format!("extra CPU at {reached} unrelated ARP requests/s");
-    table.row(what, 100.0 * (of_speaker + of_kernel), "%", Some(11.0));
-    table.row("of which in the kernel filter", 100.0 * of_kernel, "%", None);
     frame.splice(12..14, ETHER_TYPE_IPV4.to_be_bytes());
-    let each = extra_time([port, without], &frame)? * 1e9;
-    table.row("kernel filter cost per IPv4 packet", each, "ns", Some(500.0));
-    Ok(())
+    Ok(Cost {
+        idle: 100.0 * idle,
+        speaker: 100.0 * (flooded - idle).max(0.0),
+        kernel: 100.0 * of_kernel,
+        requests_per_second: reached? as f64,
+        nanos_per_ipv4_packet: extra_time([port, without], &frame)? * 1e9,
+    })
 }
 
 /// Runs `work` and also returns the speaker's CPU use during it, as a fraction of one core.
@@ -63,9 +103,7 @@ async fn load_during<T>(node: &Node, work: impl Future<Output = T>) -> Result<(T
 /// than the difference.
 fn extra_time([one, other]: [&FramePort; 2], frame: &[u8]) -> Result<f64> {
     let more = (0..BATCHES.1).map(|_| Ok(time_of(one, frame)? - time_of(other, frame)?));
-    let mut more = more.collect::<Result<Vec<_>>>()?;
-    let (_, median, _) = more.select_nth_unstable_by(BATCHES.1 / 2, f64::total_cmp);
-    Ok(*median)
+    median(more.collect::<Result<Vec<_>>>()?)
 }
 
 /// Kernel time per frame, in seconds.

@@ -8,8 +8,9 @@ use anyhow::Result;
 
 use super::terminal::Terminal;
 
-/// Detects a hang. The API server alone needs up to five minutes for the objects of the largest benchmarks.
-const TIMEOUT: Duration = Duration::from_secs(600);
+/// Detects a hang. The API server alone needs up to five minutes for the objects of the largest benchmarks, and
+/// as long again for the baseline release.
+const TIMEOUT: Duration = Duration::from_secs(1200);
 
 /// Runs a benchmark, which must succeed and remove its lab.
 #[allow(clippy::print_stdout, reason = "the figures belong in the test's output")]
@@ -47,12 +48,12 @@ async fn idle_speakers_meet_their_budget() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_nodes_meet_their_budget() -> Result<()> {
-    run(&["idle", "--services=2", "--seconds=30"]).await
+    run(&["idle", "--services=2", "--seconds=15"]).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restart_meets_its_budget() -> Result<()> {
-    run(&["restart", "--rounds=5"]).await
+    run(&["restart", "--rounds=11"]).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
