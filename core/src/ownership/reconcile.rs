@@ -109,7 +109,9 @@ impl Ownership {
         }
 
         // The winner is the best record among all live speakers, and names the current owner.
-        let winner = self.winner(vip);
+        let winner = self
+            .winner(vip)
+            .filter(|record| !takeover::ignores_record(record, vip, &self.vips, &self.isolation));
         if let Some(winner) = &winner
             && winner.epoch < self.vips.highest_epoch(vip)
         {
@@ -160,7 +162,7 @@ impl Ownership {
                 self.replicator.request_digests(now);
             }
         }
-        let turn_at = takeover::turn_at(vip, &self.vips, &self.peers, self.timers.timing());
+        let turn_at = takeover::turn_at(vip, &self.vips, candidates, self.timers.timing());
         self.takeovers.enqueue(now, vip, turn_at, &mut self.timers);
     }
 
@@ -373,7 +375,7 @@ impl Ownership {
 
     fn take_orphan(&mut self, now: Time, vip: IpAddr) {
         // Since the VIP was queued, this node may have moved to a later slot, or lost its slot.
-        let turn_at = takeover::turn_at(vip, &self.vips, &self.peers, self.timers.timing());
+        let turn_at = takeover::turn_at(vip, &self.vips, self.candidates(vip), self.timers.timing());
         if turn_at.is_none_or(|at| now < at) {
             self.vips.requeue([vip]);
             return;

@@ -43,7 +43,7 @@ use crate::time::Time;
 const DEMOTED_SLOT: u8 = LAST_SLOT + 1;
 
 /// The slot of any other node's demoted record. It also loses to the former owner's demoted record.
-const DEMOTED_SUCCESSOR_SLOT: u8 = DEMOTED_SLOT + 1;
+pub(super) const DEMOTED_SUCCESSOR_SLOT: u8 = DEMOTED_SLOT + 1;
 
 /// The epochs that the former owner adds when two nodes meet again. The peer's takeover added one.
 const FORMER_OWNER_BID: u64 = 2;
@@ -87,6 +87,10 @@ pub(crate) struct Isolation {
     served_at: Option<Time>,
     /// When this process last resumed after a stall, in which it could not hear its peers.
     stalled_until: Time,
+    /// When this node last heard a peer after a time without any.
+    reconnected_at: Time,
+    /// The peers that have failed since then, and have not been heard again.
+    failed: BTreeSet<NodeName>,
     /// The VIPs that this node took, or whose epoch it raised, since the last contact. During a rejoin, the demoted
     /// VIPs.
     raised: BTreeMap<IpAddr, PreviousOwnership>,
@@ -228,6 +232,23 @@ impl Isolation {
         self.is_suspected
     }
 
+    /// Records that a peer has failed. Just after this node's own absence, the failure may be old, or the peer's switch
+    /// port may be about to open, so it does not count.
+    pub(crate) fn note_failure(&mut self, now: Time, node: &NodeName) {
+        if self.reconnected_at.max(self.stalled_until) + REJOIN_TIMEOUT <= now {
+            self.failed.insert(node.clone());
+        }
+    }
+
+    /// Whether a peer failed while this node was in contact with others.
+    pub(crate) fn has_seen_fail(&self, node: &NodeName) -> bool {
+        !self.is_suspected && self.failed.contains(node)
+    }
+
+    pub(crate) fn retain_peers(&mut self, is_known: impl Fn(&NodeName) -> bool) {
+        self.failed.retain(is_known);
+    }
+
     /// Records that a peer left on purpose, so its silence is no sign of isolation.
     pub(crate) const fn note_leave(&mut self) {
         self.peer_count = self.peer_count.saturating_sub(1);
@@ -309,6 +330,11 @@ impl Isolation {
             has_served: self.served_at.is_some_and(|at| at + GOSSIP_DELAY <= now),
             link_came_up: self.link_came_up,
         };
+        if gap.was_alone || self.is_suspected {
+            self.reconnected_at = now;
+            self.failed.clear();
+        }
+        self.failed.remove(contact.node);
         self.last_contact = now;
         self.served_at = None;
         self.link_came_up = false;

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::isolation::{Isolation, PreviousOwnership, REDISCOVERY_DELAY};
+use super::isolation::{DEMOTED_SUCCESSOR_SLOT, Isolation, PreviousOwnership, REDISCOVERY_DELAY};
 use crate::k8s::node::NodeName;
 use crate::k8s::service::TrafficPolicy;
 use crate::ownership::candidates::{Candidates, Ranker};
@@ -31,7 +31,7 @@ use crate::ownership::vip::{Orphan, Role, Turn, Vips};
 use crate::ownership::wire::message::Stage;
 use crate::placement::cluster_state::ClaimInfo;
 use crate::placement::rank::{Load, Rank};
-use crate::placement::record::{Epoch, LAST_SLOT};
+use crate::placement::record::{Epoch, LAST_SLOT, Record};
 use crate::reason::MoveReason;
 use crate::time::Time;
 
@@ -138,7 +138,7 @@ impl Takeovers {
                         adjust_for_isolation(now, orphan, had_turn);
                     }
                 }
-                if let Some(at) = turn_at(vip, vips, candidates.peers(), timers.timing()) {
+                if let Some(at) = turn_at(vip, vips, candidates, timers.timing()) {
                     self.enqueue(now, vip, Some(at), timers);
                 }
             }
@@ -256,15 +256,20 @@ fn awaits_endpoints(vip: IpAddr, vips: &Vips, candidates: Candidates<'_>) -> boo
     let Some(claim) = candidates.cluster_state().claims.get(&vip) else {
         return false;
     };
-    awaits_pod_list(vip, claim, vips, candidates) || awaits_first_slice(vip, claim, vips, candidates)
+    awaits_pod_list(vip, vips, candidates) || awaits_first_slice(vip, claim, vips, candidates)
 }
 
-/// Whether to wait for this speaker's initial list of pods, because the ranking prefers nodes with a pod. A failover
-/// does not wait. Neither does a speaker that the claim's status still names as the owner.
-fn awaits_pod_list(vip: IpAddr, claim: &ClaimInfo, vips: &Vips, candidates: Candidates<'_>) -> bool {
-    let is_failover = last_loss(vip, vips).is_some();
-    let was_own = claim.status_owner.as_ref() == Some(candidates.local());
-    candidates.is_listing_pods() && !is_failover && !was_own
+/// Whether to wait for this speaker's initial list of pods, because the ranking prefers nodes with a pod.
+fn awaits_pod_list(vip: IpAddr, vips: &Vips, candidates: Candidates<'_>) -> bool {
+    candidates.is_listing_pods() && !is_urgent(vip, vips, candidates)
+}
+
+/// Whether a takeover ends an outage, and so must not wait for a better placement. That holds in a failover, and if the
+/// claim's status still names this node, because its peers then leave the VIP to it.
+fn is_urgent(vip: IpAddr, vips: &Vips, candidates: Candidates<'_>) -> bool {
+    let claim = candidates.cluster_state().claims.get(&vip);
+    let was_own = claim.is_some_and(|claim| claim.status_owner.as_ref() == Some(candidates.local()));
+    was_own || last_loss(vip, vips).is_some()
 }
 
 /// A new VIP with policy Local waits for its first EndpointSlice. Kubernetes creates one for every Service with a
@@ -333,16 +338,19 @@ fn adjust_for_isolation(now: Time, orphan: &mut Orphan, had_turn: bool) {
 /// When this node may take an orphan; `None` unless it is ranked as a candidate.
 ///
 /// The slots count from the ranking, or from up to 1 s later while the first candidate is busy.
-pub(crate) fn turn_at(vip: IpAddr, vips: &Vips, peers: &Peers, timing: &Timing) -> Option<Time> {
+pub(crate) fn turn_at(vip: IpAddr, vips: &Vips, candidates: Candidates<'_>, timing: &Timing) -> Option<Time> {
     let orphan = vips.orphan(vip)?;
     let turn = orphan.turn?;
     let latest_start = turn.since + timing.sync;
-    let first_peer = orphan.first.as_ref().and_then(|first| peers.get(first));
+    let first_peer = orphan
+        .first
+        .as_ref()
+        .and_then(|first| candidates.peers().get(first));
     let start = match first_peer {
         // This node is the first candidate.
         None => turn.since,
         // In a cold start, a speaker that is still syncing should get its share of the VIPs.
-        Some(peer) if peer.profile_in(Stage::Syncing).is_some() && last_loss(vip, vips).is_none() => {
+        Some(peer) if peer.profile_in(Stage::Syncing).is_some() && !is_urgent(vip, vips, candidates) => {
             latest_start
         }
         // A peer that has just taken another VIP, or become ready, will probably get to this one.
@@ -416,6 +424,15 @@ pub(crate) fn previous_ownership(
 /// along, and its gossip may simply not have arrived yet.
 pub(crate) fn awaits_former_owner(vip: IpAddr, vips: &Vips, peers: &Peers, isolation: &Isolation) -> bool {
     former_owner(vip, vips).is_some_and(|node| !peers.is_live(node) && isolation.awaits(node))
+}
+
+/// Whether a peer's record must not stop a failover. The peer took the VIP while it was isolated, so no client heard its
+/// announcement. It is now waiting for the former owner, which this node has seen fail.
+pub(crate) fn ignores_record(record: &Record, vip: IpAddr, vips: &Vips, isolation: &Isolation) -> bool {
+    record.slot == DEMOTED_SUCCESSOR_SLOT
+        && !vips.is_owned(vip)
+        && last_loss(vip, vips).is_some_and(|loss| record.epoch <= loss.epoch)
+        && former_owner(vip, vips).is_some_and(|node| isolation.has_seen_fail(node))
 }
 
 fn was_never_owned(vip: IpAddr, claim: &ClaimInfo, vips: &Vips) -> bool {

@@ -178,6 +178,7 @@ impl Ownership {
                 self.vips.requeue(self.cluster.vips_with_endpoint_on(node));
             }
             Some(Liveness::Failed(records)) => {
+                self.isolation.note_failure(now, node);
                 // A failed peer sends no final version, so no change is known to be missing.
                 let is_incomplete = false;
                 self.disconnect(node, &records, MoveReason::NodeDown, is_incomplete);

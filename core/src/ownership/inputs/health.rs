@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::time::Duration;
 
 use crate::k8s::node::NodeName;
 use crate::net::address::Family;
@@ -16,6 +17,9 @@ use crate::ownership::election::preflights::PreflightResult;
 use crate::ownership::election::waits::{self, PeerState};
 use crate::placement::stance::Stances;
 use crate::time::Time;
+
+/// How long after a peer's startup the lack of its default route may still be unconfirmed.
+const ROUTE_CONFIRMATION: Duration = Duration::from_secs(3);
 
 impl Ownership {
     /// Replaces this node's *stance* on each control plane VIP: whether it keeps the VIP even if a peer is healthier,
@@ -38,14 +42,35 @@ impl Ownership {
         links: BTreeSet<(NodeName, IfIndex)>,
         routes: &BTreeSet<(NodeName, Family)>,
     ) {
-        let has_changed = self.cluster.cut_off != links || self.cluster.missing_routes != *routes;
+        let routes = self.with_unconfirmed_routes(now, routes);
+        let has_changed = self.cluster.cut_off != links || self.cluster.missing_routes != routes;
         if has_changed && !self.lifecycle.has_left() {
             self.cluster.cut_off = links;
-            self.cluster.missing_routes.clone_from(routes);
+            self.cluster.missing_routes = routes;
             self.vips.requeue(self.cluster.state().claims.keys().copied());
             self.takeovers.invalidate_ranking();
             self.reconcile(now);
         }
+    }
+
+    /// Adds the routes that peers lacked before their speakers restarted, if this node lacks its own too. Such a peer
+    /// would otherwise seem fitter than this node until its fault is confirmed again.
+    fn with_unconfirmed_routes(
+        &self,
+        now: Time,
+        confirmed: &BTreeSet<(NodeName, Family)>,
+    ) -> BTreeSet<(NodeName, Family)> {
+        let mut routes = confirmed.clone();
+        for (node, family) in &self.cluster.missing_routes {
+            let Some(peer) = self.peers.get(node) else {
+                continue;
+            };
+            let is_unconfirmed = peer.progress_at().is_none_or(|at| now < at + ROUTE_CONFIRMATION);
+            if is_unconfirmed && confirmed.contains(&(self.peers.local().clone(), *family)) {
+                routes.insert((node.clone(), *family));
+            }
+        }
+        routes
     }
 
     /// Replaces the nodes through which each VIP fails the address check, in which a peer connects as a client would.

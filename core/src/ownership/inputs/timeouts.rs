@@ -143,6 +143,7 @@ impl Ownership {
         self.takeovers.expire_recent(now, timing);
         self.peers.purge(cluster);
         self.waits.retain_peers(|node| self.peers.get(node).is_some());
+        self.isolation.retain_peers(|node| self.peers.get(node).is_some());
         self.transfer.drop_cache();
         self.timers.set(Timer::Purge, now + timing.purge);
     }

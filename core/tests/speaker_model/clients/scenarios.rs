@@ -287,14 +287,16 @@ fn port_that_opens_before_its_nodes_turn_moves_nothing() {
     }
 }
 
-/// Node 3 has taken the addresses behind its blocked port. It cannot tell whether the owner's port is about to open too.
+/// Node 3 has taken the addresses behind its blocked port. Only its peers can tell that the owner has failed.
 #[test]
-fn owner_that_fails_as_another_node_returns_is_replaced_within_a_second() {
-    check(5, 3, &[Exemption::OwnerFailed, Exemption::Rejoining], |script| {
-        change_all(script, 5_000, Change::Add { node: 4, startup: 0 });
-        script.fault(6_220, 3, Kind::PortBlocked, 2_530);
-        script.fault(8_640, 0, Kind::Pause, 1_730);
-    });
+fn owner_that_fails_as_another_node_returns_is_replaced_at_once() {
+    for blocked in [210, 2_530] {
+        check(5, 4, &[Exemption::OwnerFailed], |script| {
+            change_all(script, 5_000, Change::Add { node: 4, startup: 0 });
+            script.fault(8_750 - blocked, 3, Kind::PortBlocked, blocked);
+            script.fault(8_740, 0, Kind::Pause, 1_730);
+        });
+    }
 }
 
 #[test]
@@ -322,5 +324,38 @@ fn speaker_that_has_listed_the_pods_but_not_the_nodes_waits_for_a_silent_owner()
         script.fault(6_000, 1, Kind::SpeakerCrash, 1_000);
         script.fault(7_000, 1, Kind::Late(Input::Nodes), 2_500);
         script.fault(8_500, 0, Kind::PortBlocked, 5_000);
+    });
+}
+
+#[test]
+fn speaker_that_starts_from_its_state_file_waits_for_the_not_ready_node_with_the_pod() {
+    check(2, 0, &[Exemption::PodsNode], |script| {
+        script.fault(6_000, 0, Kind::RuntimeStopped, 10_000);
+        script.fault(8_000, 0, Kind::SpeakerExit, 4_000);
+        script.fault(8_000, 1, Kind::SpeakerExit, 500);
+        script.fault(8_500, 1, Kind::Late(Input::Claims), 2_500);
+    });
+}
+
+/// Node 3 keeps the other starting speakers syncing for a second each.
+#[test]
+fn restarted_owner_does_not_wait_for_a_requested_node_that_is_syncing() {
+    check(4, 0, &[Exemption::PodsNode], |script| {
+        script.fault(8_000, 0, Kind::SpeakerExit, 7_500);
+        script.fault(15_500, 0, Kind::Late(Input::Interfaces), 2_000);
+        script.fault(8_000, 1, Kind::SpeakerExit, 10_300);
+        script.fault(8_000, 3, Kind::SpeakerExit, 14_000);
+        script.fault(18_000, 1, Kind::Pinned(0), 3_000);
+    });
+}
+
+/// The only node with a route is drained.
+#[test]
+fn restart_of_a_peer_that_lacks_its_route_too_moves_nothing() {
+    check(3, 0, &[Exemption::LastResort], |script| {
+        script.fault(5_000, 2, Kind::Drained, 20_000);
+        script.fault(8_000, 0, Kind::NoIpv4Route, 12_000);
+        script.fault(8_000, 1, Kind::NoIpv4Route, 14_000);
+        script.fault(13_000, 1, Kind::SpeakerExit, 1_000);
     });
 }

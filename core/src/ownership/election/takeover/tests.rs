@@ -18,7 +18,7 @@ fn turn(scene: &Scene, vips: &mut Vips, millis: u64) -> Option<u128> {
         &Isolation::default(),
         &mut timers,
     );
-    turn_at(VIP, vips, &scene.peers, timers.timing()).map(|turn| (turn - at(0)).as_millis())
+    turn_at(VIP, vips, scene.candidates(), timers.timing()).map(|turn| (turn - at(0)).as_millis())
 }
 
 fn lost_by_n3(reason: MoveReason) -> Vips {

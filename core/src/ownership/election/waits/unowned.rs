@@ -112,8 +112,8 @@ impl<'a> FormerOwner<'a> {
         let cluster = candidates.cluster_state();
         let claim = cluster.claims.get(&vip)?;
         let node = claim.status_owner.as_ref()?;
-        let awaits_pods = candidates.is_listing_pods() && candidates.pod_view().is_unknown(vip);
-        let may_have_all_pods = awaits_pods || candidates.pods().depends_on(vip, node);
+        let may_have_all_pods =
+            candidates.pod_view().is_unknown(vip) || candidates.pods().depends_on(vip, node);
         if !cluster.is_ready(node) && !may_have_all_pods {
             return None;
         }
