@@ -11,6 +11,7 @@ use ferrolb_core::wire::ethernet::EthernetFrame;
 use ferrolb_core::wire::tcp::{ACK, SYN, Segment};
 
 use super::Millis;
+use super::exemptions::Exemption::{self, Gain, OwnerFailed, PodsNode, Requested, Unchecked};
 use super::exemptions::Tally;
 use super::scenarios::{QUICK, change_all, replace};
 use super::script::{Kind, Obstacle, Script, TICK, VIPS};
@@ -32,12 +33,13 @@ struct Sample {
 }
 
 /// Starts each Service with its pod and its address on node 0. Returns a sample for each second.
-fn play(nodes: usize, add: impl Fn(&mut Script)) -> BTreeMap<Millis, Sample> {
-    play_with(nodes, add, |_| {})
+fn play(nodes: usize, allowed: &[Exemption], add: impl Fn(&mut Script)) -> BTreeMap<Millis, Sample> {
+    play_with(nodes, allowed, add, |_| {})
 }
 
 fn play_with(
     nodes: usize,
+    allowed: &[Exemption],
     add: impl Fn(&mut Script),
     interfere: impl Fn(&mut World<'_>),
 ) -> BTreeMap<Millis, Sample> {
@@ -51,7 +53,8 @@ fn play_with(
         },
     );
     add(&mut script);
-    let result = super::run_observed(&script, &mut Tally::default(), |world| {
+    let mut tally = Tally::default();
+    let result = super::run_observed(&script, &mut tally, |world| {
         interfere(world);
         if world.now % 1_000 == 0 {
             let owned = VIPS.iter().filter_map(|vip| world.group.burst(0, *vip)).count();
@@ -78,6 +81,10 @@ fn play_with(
         }
     });
     assert!(result.map_err(|history| println!("{history}")).is_ok());
+    assert!(
+        tally.exemptions.keys().all(|it| allowed.contains(it)),
+        "{tally:?}"
+    );
     samples
 }
 
@@ -103,7 +110,7 @@ fn an_address_stays_away_from_a_failed_node_even_if_pinned_and_across_a_restart(
     ] {
         for nodes in [2, 3] {
             println!("{kind:?} on {nodes} nodes");
-            let samples = play(nodes, |script| {
+            let samples = play(nodes, &[Gain, Unchecked, Requested], |script| {
                 script.fault(10_000, 0, kind, 150_000);
                 script.fault(100_000, 0, Kind::SpeakerExit, 3_000);
                 (0..VIPS.len()).for_each(|service| script.fault(75_000, 0, Kind::Pinned(service), 150_000));
@@ -127,7 +134,7 @@ fn unreachable_pods_and_closed_ports_are_reported_and_move_nothing() {
         (Kind::PortClosed, Reason::PortClosed),
     ] {
         for nodes in [2, 3] {
-            let samples = play(nodes, |script| {
+            let samples = play(nodes, &[], |script| {
                 change_all(script, 8_000, Change::Add { node: 1, startup: 0 });
                 script.fault(10_000, 0, kind, 90_000);
                 change_all(script, 125_000, Change::Unready(TICK));
@@ -143,7 +150,7 @@ fn obstacles_to_the_check_move_nothing() {
     for obstacle in Obstacle::ALL {
         for (nodes, node) in [(2, 0), (2, 1), (3, 0), (3, 1)] {
             println!("{obstacle:?} at node {node} of {nodes}");
-            let samples = play(nodes, |script| {
+            let samples = play(nodes, &[], |script| {
                 script.fault(TICK, node, Kind::Obstacle(obstacle), 150_000);
                 change_all(script, 50_000, replace(Order::RollingUpdate, 1_000, QUICK));
                 change_all(script, 100_000, Change::Add { node: 0, startup: 0 });
@@ -156,7 +163,7 @@ fn obstacles_to_the_check_move_nothing() {
 #[test]
 fn a_filter_that_drops_only_the_probes_moves_nothing() {
     for nodes in [2, 3] {
-        let samples = play(nodes, |script| {
+        let samples = play(nodes, &[], |script| {
             script.fault(10_000, 0, Kind::Obstacle(Obstacle::ProbesFiltered), 150_000);
         });
         expect(
@@ -199,7 +206,7 @@ fn a_failing_pod_is_reported_with_its_history_and_gets_few_syns() {
         (Kind::Obstacle(Obstacle::SilentPods), PortAnswer::TimedOut, 25, 15),
     ] {
         for (from, has_worked) in [(TICK, false), (60_000, true)] {
-            let samples = play(3, |script| {
+            let samples = play(3, &[], |script| {
                 script.fault(from, 0, kind, 200_000 - from);
                 change_all(script, 260_000, Change::Unready(TICK));
             });
@@ -226,7 +233,7 @@ fn a_failing_pod_is_reported_with_its_history_and_gets_few_syns() {
 
 #[test]
 fn direct_server_return_does_not_hide_a_stuck_owner() {
-    let samples = play(3, |script| {
+    let samples = play(3, &[Gain, Unchecked], |script| {
         script.fault(TICK, 0, Kind::Obstacle(Obstacle::DirectServerReturn), 80_000);
         script.fault(10_000, 0, Kind::ProxyStuck, 70_000);
     });
@@ -236,7 +243,7 @@ fn direct_server_return_does_not_hide_a_stuck_owner() {
 
 #[test]
 fn a_failure_that_direct_server_return_keeps_from_passing_expires() {
-    let samples = play(3, |script| {
+    let samples = play(3, &[Gain, Unchecked], |script| {
         script.fault(TICK, 1, Kind::Obstacle(Obstacle::DirectServerReturn), 720_000);
         change_all(script, 8_000, replace(Order::RollingUpdate, 1_000, QUICK));
         script.fault(20_000, 0, Kind::ProxyStuck, 60_000);
@@ -247,7 +254,7 @@ fn a_failure_that_direct_server_return_keeps_from_passing_expires() {
 
 #[test]
 fn a_failure_expires_if_no_prober_is_left() {
-    let samples = play(2, |script| {
+    let samples = play(2, &[Gain, Unchecked, OwnerFailed], |script| {
         script.fault(10_000, 0, Kind::ProxyStuck, 60_000);
         script.fault(65_000, 1, Kind::SpeakerExit, 640_000);
     });
@@ -257,7 +264,7 @@ fn a_failure_expires_if_no_prober_is_left() {
 
 #[test]
 fn a_check_that_gets_through_nowhere_is_inconclusive_and_backs_off() {
-    let samples = play(2, |script| {
+    let samples = play(2, &[], |script| {
         (0..2).for_each(|node| script.fault(TICK, node, Kind::Obstacle(Obstacle::SourceRanges), 900_000));
     });
     expect(
@@ -271,7 +278,7 @@ fn a_check_that_gets_through_nowhere_is_inconclusive_and_backs_off() {
 
 #[test]
 fn a_stuck_kube_proxy_moves_nothing_that_the_datapath_steers() {
-    let samples = play(3, |script| {
+    let samples = play(3, &[], |script| {
         script.steered = VIPS.len();
         script.fault(10_000, 0, Kind::ProxyStuck, 70_000);
     });
@@ -282,7 +289,7 @@ fn a_stuck_kube_proxy_moves_nothing_that_the_datapath_steers() {
 fn another_node_serves_a_pod_that_is_reachable_over_a_second_network() {
     for (nodes, kind) in [(2, Kind::Unplugged), (3, Kind::Unplugged), (3, Kind::PortBlocked)] {
         // O17 fails unless a peer answers within 10 s.
-        play(nodes, |script| {
+        play(nodes, &[Gain, PodsNode], |script| {
             script.fault(10_000, 0, Kind::SecondNetwork, 30_000);
             script.fault(10_000, 0, kind, 30_000);
         });
@@ -315,6 +322,7 @@ fn above_a_hundred_addresses_the_cycle_grows_instead_of_the_rate() {
 fn an_answer_with_another_sequence_number_counts_for_nothing() {
     let samples = play_with(
         2,
+        &[],
         |script| script.fault(10_000, 0, Kind::PortClosed, 70_000),
         |world| {
             // A client that knows all but one bit answers before the pod does.

@@ -12,6 +12,8 @@ use super::world::World;
 
 /// How long a speaker may take to sync after a start, a stall or the return of its link.
 const SYNC: Millis = 4_500;
+/// How soon addresses leave a node without a default route, or reach a last resort.
+const DEMOTION: Millis = 5_000;
 /// How soon the address check notices a fault or a repair.
 pub(super) const CHECK: Millis = 60_000;
 
@@ -45,8 +47,6 @@ pub(super) enum Exemption {
     PausedBefore,
     /// They lost the API server together with the pods' node or after it, and missed the new pod.
     UnseenPod,
-    /// A node had just returned with the address, and waited for the switch port of an owner that had in fact failed.
-    Rejoining,
     /// The owner announced behind a blocked port, and had no peer from which to learn that the port had opened.
     MissedAnnouncement,
     /// The owner lacked a default route.
@@ -71,7 +71,7 @@ impl Exemption {
             Self::Gain | Self::NotReady => 20,
             Self::Syncing | Self::Unchecked => 30,
             Self::Isolation | Self::LastResort | Self::PausedBefore | Self::UnseenPod => 2,
-            Self::HiddenFault | Self::MissedAnnouncement | Self::Rejoining | Self::UnlistedPod => 1,
+            Self::HiddenFault | Self::MissedAnnouncement | Self::UnlistedPod => 1,
         }
     }
 }
@@ -132,6 +132,10 @@ pub(super) struct NodeHistory {
     pub(super) ready_elsewhere_at: Millis,
     /// The Node was NotReady.
     pub(super) not_ready_at: Millis,
+    /// It became NotReady.
+    pub(super) not_ready_since: Millis,
+    /// The Service had a reachable pod on any node.
+    pub(super) reachable_pod_at: Millis,
     /// The node had a pod, and no other node had one that serves.
     pub(super) sole_at: Millis,
     /// Since when the node has had the only pods, if it still does.

@@ -14,7 +14,7 @@ use super::Millis;
 use super::exemptions::moves::Move;
 use super::exemptions::outages::{Outage, has_returned_alone};
 use super::exemptions::{CHECK, Exemption, NodeHistory, Tally, blocks_clients, lacks_route};
-use super::script::{Kind, Obstacle, Script, VIPS};
+use super::script::{Kind, Obstacle, Script, TICK, VIPS};
 use super::workloads::{Endpoint, targets};
 use super::world::World;
 
@@ -195,6 +195,9 @@ impl Clients {
             let has_pod = self.endpoints.iter().any(|it| it.node == node);
             let mut elsewhere = self.endpoints.iter().filter(|it| it.node != node && it.serving);
             let history = &mut self.nodes[node];
+            if has_reachable_pod {
+                history.reachable_pod_at = now;
+            }
             if could_serve {
                 history.could_serve_at = now;
             }
@@ -211,6 +214,9 @@ impl Clients {
                 history.ready_elsewhere_at = now;
             }
             if !world.is_ready(node) {
+                if history.not_ready_at + TICK < now {
+                    history.not_ready_since = now;
+                }
                 history.not_ready_at = now;
             }
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Exemption, NodeHistory, SYNC, blocks_clients, lacks_route};
+use super::{DEMOTION, Exemption, NodeHistory, SYNC, blocks_clients, lacks_route};
 use crate::clients::Millis;
 use crate::clients::script::{Fault, Kind, TICK, VIPS};
 use crate::clients::world::{LAG, World};
@@ -16,6 +16,8 @@ const RESTART: Millis = 7_500;
 const SILENCE: Millis = 59_000;
 /// How long after its first use an address may still move to its pod.
 const FIRST_USE: Millis = 2_000;
+/// How long an owner's Node may be NotReady without a move.
+const NOT_READY: Millis = 12_000;
 /// The age of the address check's last round when its verdict moves an address.
 const LAST_ROUND: Millis = 3_000;
 
@@ -57,7 +59,11 @@ impl Move {
     fn for_fault(&self, world: &World<'_>) -> Option<Exemption> {
         let is_recent = |at: Millis| world.now <= at + 2 * LAG;
         let is_in_view = |at: Millis| world.now <= at + world.view_age(self.from);
-        let is_not_ready = is_in_view(self.owner.not_ready_at) && is_in_view(self.owner.ready_elsewhere_at);
+        // Only a speaker that has remained the owner waits.
+        let age = world.now - self.owner.not_ready_since;
+        let is_confirmed = NOT_READY <= age || world.had(self.from, age + SYNC, Kind::stops_election);
+        let is_not_ready =
+            is_confirmed && is_in_view(self.owner.not_ready_at) && is_in_view(self.owner.ready_elsewhere_at);
         let exemption = if self.has_owner_fault(world) {
             Exemption::Gain
         } else if is_not_ready {
@@ -68,13 +74,21 @@ impl Move {
         if is_recent(self.destination.could_serve_at) {
             return Some(exemption);
         }
+        if !is_in_view(self.owner.reachable_pod_at) {
+            return None;
+        }
         // The address check tests only owners, and a missing route takes time to confirm. A move for nothing but a route
         // needs a destination with one.
         let blocks = blocks_clients(self.service, world);
         let is_for_route = !is_not_ready && !world.had(self.from, LAST_ROUND, &blocks);
-        let has_hidden_fault =
-            world.has(self.to, &blocks) || !is_for_route && world.has(self.to, lacks_route(self.service));
-        (has_hidden_fault || is_in_view(self.destination.could_serve_at)).then_some(Exemption::HiddenFault)
+        let mut faults = world.script.during(self.to, world.now + 1, world.now);
+        let Some(loss) = faults.find(|it| lacks_route(self.service)(it.kind)) else {
+            return Some(Exemption::HiddenFault);
+        };
+        let is_unconfirmed = loss.kind == Kind::NoIpv6Route
+            || world.now < loss.from + DEMOTION
+            || world.had(self.to, DEMOTION, Kind::stops_election);
+        (!is_for_route && is_unconfirmed).then_some(Exemption::HiddenFault)
     }
 
     fn has_owner_fault(&self, world: &World<'_>) -> bool {

@@ -1,8 +1,8 @@
 //! When an outage may outlast a failover.
 
-use super::{CHECK, Exemption, NodeHistory, SYNC, blocks_clients, lacks_route};
+use super::{CHECK, DEMOTION, Exemption, NodeHistory, SYNC, blocks_clients, lacks_route};
 use crate::clients::Millis;
-use crate::clients::script::{Fault, Kind};
+use crate::clients::script::{Fault, Kind, TICK};
 use crate::clients::world::{LAG, World};
 use crate::group::Input;
 
@@ -16,8 +16,6 @@ const PAUSED_BEFORE: Millis = 3_700;
 const LONGEST_PAUSE: Millis = 30_200;
 /// How long the other ports of a restarting switch may take to follow the first.
 const REJOIN: Millis = 750;
-/// How soon addresses leave a node without a default route, or reach a last resort.
-const DEMOTION: Millis = 5_000;
 /// How long a last resort waits for a speaker that has exited.
 const LAST_RESORT: Millis = 30_000;
 /// How soon an address leaves a node whose pod is reachable only over a second network.
@@ -43,18 +41,7 @@ impl Outage<'_> {
         } else {
             owners.find_map(|node| self.of_absent_owner(node, world))
         };
-        of_owner
-            .or_else(|| self.able.iter().map(|node| of_successor(*node, world)).min()?)
-            .or_else(|| self.is_withheld(world).then_some(Exemption::Rejoining))
-    }
-
-    /// Whether a node announced the address behind a blocked port that has just opened.
-    fn is_withheld(&self, world: &World<'_>) -> bool {
-        self.nodes.iter().any(|node| {
-            // The node answers until it has found a peer, which takes up to a second.
-            let met_at = node.answered_at.max(node.unheard_at);
-            met_at < node.unheard_at + 1_000 && world.now < met_at + REJOIN
-        })
+        of_owner.or_else(|| self.able.iter().map(|node| of_successor(*node, world)).min()?)
     }
 
     fn of_live_owner(&self, node: usize, world: &World<'_>) -> Option<Exemption> {
@@ -191,10 +178,13 @@ fn of_successor(node: usize, world: &World<'_>) -> Option<Exemption> {
         .then_some(Exemption::LastResort)
 }
 
-/// Whether a node has just returned from a silence, while no other speaker was running.
+/// Whether a node has just returned from behind a blocked port, and no other speaker is running.
 pub(in crate::clients) fn has_returned_alone(node: usize, history: NodeHistory, world: &World<'_>) -> bool {
     let ago = world.now - history.unheard_at;
-    ago < 1_000 && others(node, world).all(|other| world.had(other, ago, Kind::stops_replies))
+    ago < 1_000
+        && world.is_reachable(node)
+        && world.had(node, ago + TICK, |kind| kind == Kind::PortBlocked)
+        && others(node, world).all(|other| world.has(other, Kind::stops_replies))
 }
 
 fn others(node: usize, world: &World<'_>) -> impl Iterator<Item = usize> {

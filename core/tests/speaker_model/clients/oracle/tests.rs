@@ -53,6 +53,7 @@ fn leaving_a_not_ready_node_needs_a_ready_pod_elsewhere() {
         assert_eq!(judge(&script, moves_at), Err("O16".into()));
         add_pods(&mut script, 5_000, 2);
         assert_eq!(judge(&script, moves_at), Ok(vec![Exemption::NotReady]));
+        assert_eq!(judge(&script, moves_at - 1_000), Err("O16".into()));
     }
 }
 
@@ -135,4 +136,39 @@ fn a_finding_must_end_within_a_minute_of_the_repair() {
     let script = mk_script(&[(5_000, 0, Kind::ProxyStuck, 95_000)]);
     assert!(is_true(Reason::NotForwarded, 0, &script, 159_000));
     assert!(!is_true(Reason::NotForwarded, 0, &script, 161_000));
+}
+
+#[test]
+fn a_port_that_is_still_blocked_excuses_no_outage() {
+    let mut script = mk_script(&[(8_000, 0, Kind::PortBlocked, 9_000)]);
+    add_pods(&mut script, 1_000, 1);
+    assert_eq!(judge(&script, 8_200), Ok(vec![Exemption::OwnerFailed]));
+    assert_eq!(judge(&script, 12_000), Err("O17".into()));
+}
+
+#[test]
+fn a_hidden_fault_excuses_no_move_without_a_serving_pod() {
+    let mut script = mk_script(&[
+        (6_000, 0, Kind::NoIpv4Route, 9_000),
+        (6_000, 1, Kind::ProxyStuck, 9_000),
+    ]);
+    assert!(judge(&script, 8_000).unwrap().contains(&Exemption::HiddenFault));
+    change_all(&mut script, 5_000, Change::Unready(9_000));
+    assert_eq!(judge(&script, 8_000), Err("O16".into()));
+}
+
+#[test]
+fn only_a_blocked_port_without_any_peer_excuses_a_missed_announcement() {
+    for (kind, expected) in [
+        (Kind::PortBlocked, Ok(vec![Exemption::MissedAnnouncement])),
+        (Kind::Unplugged, Err("O17".into())),
+    ] {
+        let mut script = mk_script(&[
+            (5_000, 2, Kind::PowerOff, 9_000),
+            (8_000, 0, Kind::PowerOff, 9_000),
+            (8_190, 1, kind, 20),
+        ]);
+        add_pods(&mut script, 1_000, 1);
+        assert_eq!(judge(&script, 8_200), expected);
+    }
 }
