@@ -172,6 +172,14 @@ impl<'a> Candidates<'a> {
         self.view.local().is_outdated
     }
 
+    /// Whether this speaker's watches, before they failed, showed its Node as NotReady and a local pod as ready. That
+    /// happens if the kubelet itself reports the condition, as when the container runtime has stopped.
+    pub(crate) fn kept_ready_pod_while_not_ready(self, vip: IpAddr) -> bool {
+        self.has_failing_watch()
+            && !self.view.local().is_ready(self.local())
+            && self.pods().on(vip, self.local()) == Some(PodState::Ready)
+    }
+
     /// Whether this speaker knows the current owners: it is neither starting nor recovering from a stall.
     pub(crate) const fn knows_owners(self) -> bool {
         self.lifecycle.is_current()

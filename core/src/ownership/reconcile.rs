@@ -109,15 +109,16 @@ impl Ownership {
         }
 
         // The winner is the best record among all live speakers, and names the current owner.
-        let winner = self
-            .winner(vip)
-            .filter(|record| !takeover::ignores_record(record, vip, &self.vips, &self.isolation));
+        let winner = self.winner(vip);
         if let Some(winner) = &winner
             && winner.epoch < self.vips.highest_epoch(vip)
         {
             // An earlier owner had a higher epoch, so the current one must be told to raise its own.
             self.epoch_sync.note_lagging(now, vip, &mut self.timers);
         }
+        let winner = winner.filter(|record| {
+            !takeover::ignores_record(now, record, vip, &self.vips, &self.peers, &self.isolation)
+        });
         let claim = self.cluster.state().claims.get(&vip).map(Arc::as_ref);
         let needs_owner = winner.is_none() && claim.is_some_and(|claim| !self.vips.is_deleted(vip, claim));
         self.vips.set_winner(now, vip, claim, winner, &mut self.timers);
@@ -322,6 +323,10 @@ impl Ownership {
                 self.preflights.cancel(vip);
                 (destination, None)
             }
+            Decision::Delay { destination } => (
+                Some(destination),
+                Some(self.preflights.await_eviction(now, vip, destination)),
+            ),
             Decision::Try { destination } => (
                 Some(destination),
                 Some(self.preflights.await_pod(now, vip, destination)),
@@ -473,6 +478,12 @@ impl Ownership {
         };
         match handover::note_failure(now, owned, &mut self.peers, self.timers.timing()) {
             Some(Recovery::Raise(epoch)) => {
+                // The offer may have failed because this node is cut off.
+                let previous = PreviousOwnership {
+                    epoch: owned.term.epoch,
+                    was_own: true,
+                };
+                self.isolation.note_raise(vip, previous);
                 self.transitions()
                     .raise_epoch(vip, epoch, MoveReason::OfferFailed);
             }

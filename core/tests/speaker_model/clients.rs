@@ -26,7 +26,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use self::exemptions::Tally;
 use self::oracle::{Bursts, Oracle};
-use self::script::{Script, VIPS};
+use self::script::{Kind, Script, VIPS};
 use self::world::World;
 use crate::simulator::sized;
 
@@ -49,7 +49,10 @@ fn run_observed(
         let end = script.end();
         while world.now < end {
             world.tick();
-            let bursts = VIPS.map(|vip| Bursts::of(|node| world.group.burst(node, vip)));
+            // A paused speaker resumes at the very end of a tick, but the LAN reconnects its node only in the next one.
+            let runs = |node| !world.has(node, |kind| kind == Kind::Pause);
+            let bursts =
+                VIPS.map(|vip| Bursts::of(|node| world.group.burst(node, vip).filter(|_| runs(node))));
             oracle.observe(&mut world, bursts, tally)?;
             observe(&mut world);
         }

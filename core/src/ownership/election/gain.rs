@@ -26,6 +26,8 @@ pub(crate) enum Decision<'a> {
     Stay { destination: Option<&'a NodeName> },
     /// This node cannot tell whether the destination has a pod to forward to, so a [preflight](super::preflights) decides.
     Try { destination: &'a NodeName },
+    /// The same, but this node's own pod would pass the preflight. The VIP stays until Kubernetes would replace that pod.
+    Delay { destination: &'a NodeName },
 }
 
 /// The faults that end an owner's candidacy.
@@ -104,6 +106,9 @@ pub(crate) fn weigh_move<'a>(
     };
     if could_serve {
         return Decision::Move;
+    }
+    if is_behind && fault == Fault::NodeCondition && candidates.kept_ready_pod_while_not_ready(vip) {
+        return Decision::Delay { destination };
     }
     if is_behind {
         return Decision::Try { destination };

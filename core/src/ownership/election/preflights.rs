@@ -38,6 +38,8 @@ pub(crate) enum PreflightResult {
 enum Occasion {
     Boot,
     UnknownPods,
+    /// Like `UnknownPods`, but a connection would prove nothing, so only the timeout applies.
+    Eviction,
 }
 
 /// The preflight of one owned VIP.
@@ -52,7 +54,7 @@ pub(crate) struct Preflight {
 
 impl Preflight {
     fn is_running(&self, now: Time) -> bool {
-        !self.has_passed && now < self.until
+        self.occasion != Occasion::Eviction && !self.has_passed && now < self.until
     }
 }
 
@@ -89,6 +91,11 @@ impl Preflights {
     /// When a VIP may leave an owner that does not know the current pods. Starts a preflight if there is none.
     pub(crate) fn await_pod(&mut self, now: Time, vip: IpAddr, destination: &NodeName) -> Time {
         self.start_or_continue(vip, destination, Occasion::UnknownPods, now + PREFLIGHT_TIMEOUT)
+    }
+
+    /// Like [`Self::await_pod`], for an owner whose own pod is probably still ready.
+    pub(crate) fn await_eviction(&mut self, now: Time, vip: IpAddr, destination: &NodeName) -> Time {
+        self.start_or_continue(vip, destination, Occasion::Eviction, now + PREFLIGHT_TIMEOUT)
     }
 
     fn start_or_continue(
@@ -135,6 +142,7 @@ impl Preflights {
         };
         preflight.has_passed = result == PreflightResult::Serves;
         preflight.until = match (result, preflight.occasion) {
+            (_, Occasion::Eviction) => preflight.until,
             (PreflightResult::Serves, Occasion::Boot) => now,
             // The pod that answered may be this node's own, whose kubelet is back and about to report the Node Ready.
             (PreflightResult::Serves, Occasion::UnknownPods) => now + READINESS_DEBOUNCE,

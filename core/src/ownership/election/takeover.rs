@@ -426,13 +426,29 @@ pub(crate) fn awaits_former_owner(vip: IpAddr, vips: &Vips, peers: &Peers, isola
     former_owner(vip, vips).is_some_and(|node| !peers.is_live(node) && isolation.awaits(node))
 }
 
-/// Whether a peer's record must not stop a failover. The peer took the VIP while it was isolated, so no client heard its
-/// announcement. It is now waiting for the former owner, which this node has seen fail.
-pub(crate) fn ignores_record(record: &Record, vip: IpAddr, vips: &Vips, isolation: &Isolation) -> bool {
-    record.slot == DEMOTED_SUCCESSOR_SLOT
-        && !vips.is_owned(vip)
-        && last_loss(vip, vips).is_some_and(|loss| record.epoch <= loss.epoch)
-        && former_owner(vip, vips).is_some_and(|node| isolation.has_seen_fail(node))
+/// Whether a peer's record must not stop a failover. The peer has just returned from an isolation, so the clients use
+/// the former owner. The peer is waiting to hear that owner, which this node has seen fail.
+pub(crate) fn ignores_record(
+    now: Time,
+    record: &Record,
+    vip: IpAddr,
+    vips: &Vips,
+    peers: &Peers,
+    isolation: &Isolation,
+) -> bool {
+    let (Some(loss), Some(peer)) = (last_loss(vip, vips), peers.get(&record.node)) else {
+        return false;
+    };
+    if !loss
+        .node
+        .as_ref()
+        .is_some_and(|node| isolation.has_seen_fail(node))
+    {
+        return false;
+    }
+    let took_it_alone = record.slot == DEMOTED_SUCCESSOR_SLOT && record.epoch <= loss.epoch;
+    let was_replaced = record.epoch < loss.epoch && now < peer.recovered_at();
+    took_it_alone || was_replaced
 }
 
 fn was_never_owned(vip: IpAddr, claim: &ClaimInfo, vips: &Vips) -> bool {

@@ -1,5 +1,6 @@
 //! A node that was isolated loses to owners that kept serving.
 
+use super::gain::in_use;
 use super::*;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
@@ -147,4 +148,18 @@ fn owners_return_after_a_loss_of_carrier_with_deferred_takeovers() {
     group.sync_all();
     group.run(millis(5_000));
     assert_eq!(owners(&group), before);
+}
+
+#[test]
+fn an_offer_that_fails_behind_a_blocked_port_does_not_beat_the_successor() {
+    let mut group = in_use("n1");
+    group.isolate("n1");
+    for request in [Some("n2".into()), None] {
+        group.claim(vip(0)).move_to = request;
+        group.sync("n1");
+    }
+    block(&mut group, "n1");
+    group.run(millis(2_000));
+    reconnect(&mut group);
+    assert_ne!(group.owner(vip(0)).as_str(), "n1");
 }

@@ -78,7 +78,10 @@ impl MissingRoutes {
         for family in Family::ALL {
             self.excuse_router_outage(now, family, ownership);
         }
-        self.confirm_missing(now);
+        // After a stall, the interfaces may still be those from before it.
+        if !ownership.is_resuming() {
+            self.confirm_missing(now);
+        }
     }
 
     fn set_unlisted(&mut self, now: Time, unlisted: BTreeSet<Route>) {

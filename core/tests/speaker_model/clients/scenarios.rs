@@ -359,3 +359,29 @@ fn restart_of_a_peer_that_lacks_its_route_too_moves_nothing() {
         script.fault(13_000, 1, Kind::SpeakerExit, 1_000);
     });
 }
+
+#[test]
+fn successor_that_fails_as_the_former_owner_returns_is_replaced_at_once() {
+    check(3, 2, &[Exemption::OwnerFailed], |script| {
+        change_all(script, 5_000, Change::Add { node: 1, startup: 0 });
+        script.fault(8_000, 0, Kind::PortBlocked, 4_000);
+        change_all(script, 10_000, Change::Add { node: 2, startup: 0 });
+        script.fault(11_970, 1, Kind::PowerOff, 5_000);
+    });
+}
+
+#[test]
+fn route_that_returns_during_a_pause_moves_nothing() {
+    check(2, 0, &[Exemption::NoRoute], |script| {
+        script.fault(8_000, 0, Kind::NoIpv4Route, 1_500);
+        script.fault(8_500, 0, Kind::Pause, 4_000);
+    });
+}
+
+#[test]
+fn not_ready_owner_that_loses_the_api_server_stays_with_its_ready_pod() {
+    check(3, 0, &[], |script| {
+        script.fault(6_000, 0, Kind::RuntimeStopped, 40_000);
+        script.fault(10_000, 0, Kind::ApiBlocked, 30_000);
+    });
+}

@@ -39,9 +39,19 @@ impl Outage<'_> {
         let of_owner = if last == world.now {
             owners.find_map(|node| self.of_live_owner(node, world))
         } else {
-            owners.find_map(|node| self.of_absent_owner(node, world))
+            owners
+                .chain(self.last_settled_owner())
+                .find_map(|node| self.of_absent_owner(node, world))
         };
         of_owner.or_else(|| self.able.iter().map(|node| of_successor(*node, world)).min()?)
+    }
+
+    /// The last owner, apart from nodes that answered only between the opening of their port and their first gossip.
+    fn last_settled_owner(&self) -> Option<usize> {
+        let is_settled = |it: &NodeHistory| !(it.unheard_at..it.unheard_at + 1_000).contains(&it.answered_at);
+        (0..self.nodes.len())
+            .filter(|node| is_settled(&self.nodes[*node]))
+            .max_by_key(|node| self.nodes[*node].answered_at)
     }
 
     fn of_live_owner(&self, node: usize, world: &World<'_>) -> Option<Exemption> {
