@@ -237,12 +237,17 @@ impl Case {
         Some(Extent::TestOnly)
     }
 
-    /// New pods or ports end the backoff, because they may have fixed the fault. They also restart the streak, because
-    /// the service proxies need time to apply them.
-    const fn handle_target_change(&mut self) {
+    /// Lets an inconclusive check run again in the next cycle.
+    pub(super) const fn end_backoff(&mut self) {
         if let State::Inconclusive { backoff, .. } = &mut self.state {
             backoff.cycles_to_skip = 0;
         }
+    }
+
+    /// New pods or ports end the backoff, because they may have fixed the fault. They also restart the streak, because
+    /// the service proxies need time to apply them.
+    const fn handle_target_change(&mut self) {
+        self.end_backoff();
         if let Some(review) = &mut self.review {
             review.streak = 0;
             review.interlude = 0;

@@ -413,6 +413,11 @@ impl Rounds {
             .remove(&check)
             .unwrap_or_else(|| Case::new(probes.backend));
         if case.record(evidence, is_network_filtered) == Disposition::Keep {
+            // A peer can become a candidate at any time, and a resolution puts no load on the pods.
+            let lacks_control = probes.comparison.as_ref().is_some_and(|it| it.control.is_none());
+            if check.stage == Stage::Resolve && lacks_control {
+                case.end_backoff();
+            }
             self.cases.insert(check, case);
         }
     }

@@ -182,6 +182,7 @@ fn frames_lost_in_a_socket_overflow_fail_no_port_and_move_nothing() {
     for (flooded, obstacle) in [(0, Obstacle::ProbesFiltered), (1, Obstacle::SilentPods)] {
         let samples = play_with(
             2,
+            &[],
             |script| script.fault(40_000, 0, Kind::Obstacle(obstacle), 100_000),
             |world| {
                 if world.now >= 40_000
@@ -338,4 +339,13 @@ fn an_answer_with_another_sequence_number_counts_for_nothing() {
         },
     );
     expect(samples.range(70..80), VIPS.len(), Some(Reason::PortClosed));
+}
+
+#[test]
+fn filtered_requests_are_cured_within_a_minute_of_a_peer_becoming_a_candidate() {
+    let samples = play(2, &[Gain, Unchecked], |script| {
+        script.fault(6_000, 1, Kind::NoIpv4Route, 194_000);
+        script.fault(10_000, 0, Kind::RequestsFiltered, 260_000);
+    });
+    assert_eq!(samples[&260].owned, 0);
 }

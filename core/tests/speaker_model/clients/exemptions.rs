@@ -64,6 +64,7 @@ impl Exemption {
     const fn cap(self) -> u64 {
         match self {
             Self::FirstUse => 120,
+            // About 45 of these come from the histories with rolling restarts, NotReady nodes or late inputs.
             Self::PodsNode => 130,
             Self::OwnerFailed => 80,
             Self::Requested | Self::NoRoute => 40,
