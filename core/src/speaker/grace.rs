@@ -266,8 +266,12 @@ impl Grace {
     }
 
     /// Records the periods that a peer asks for.
-    pub(super) fn handle_periods(&mut self, node: &NodeName, periods: Periods) {
+    pub(super) fn handle_periods(&mut self, node: &NodeName, mut periods: Periods) {
         if let Some(peer) = self.peers.get_mut(node) {
+            // A speaker that has just started may not know its addresses yet.
+            if periods.stall_ms > 0 && periods.targets.is_empty() {
+                periods.targets = std::mem::take(&mut peer.periods.targets);
+            }
             peer.periods = periods;
             peer.has_inherited_periods = false;
         }

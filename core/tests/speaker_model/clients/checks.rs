@@ -344,8 +344,8 @@ fn an_answer_with_another_sequence_number_counts_for_nothing() {
 #[test]
 fn filtered_requests_are_cured_within_a_minute_of_a_peer_becoming_a_candidate() {
     let samples = play(2, &[Gain, Unchecked], |script| {
-        script.fault(6_000, 1, Kind::NoIpv4Route, 194_000);
-        script.fault(10_000, 0, Kind::RequestsFiltered, 260_000);
+        script.fault(6_000, 1, Kind::NoIpv4Route, 254_000);
+        script.fault(10_000, 0, Kind::RequestsFiltered, 320_000);
     });
-    assert_eq!(samples[&260].owned, 0);
+    assert_eq!(samples[&320].owned, 0);
 }

@@ -385,3 +385,13 @@ fn not_ready_owner_that_loses_the_api_server_stays_with_its_ready_pod() {
         script.fault(10_000, 0, Kind::ApiBlocked, 30_000);
     });
 }
+
+#[test]
+fn speaker_that_crashes_again_before_it_knows_its_interfaces_keeps_its_grace_period() {
+    check(3, 0, &[Exemption::SlowSpeaker], |script| {
+        change_all(script, 5_000, Change::Add { node: 1, startup: 0 });
+        script.fault(8_000, 0, Kind::SpeakerCrash, 500);
+        script.fault(8_500, 0, Kind::Late(Input::Interfaces), 1_000);
+        script.fault(9_000, 0, Kind::SpeakerCrash, 2_900);
+    });
+}
