@@ -75,7 +75,9 @@ impl Transitions<'_> {
         let was_used = self.vips.edit_history(vip).was_used();
         let mut owned = Owned::new(term.clone(), interfaces, claim, was_used);
         // Start tracking which pods may have connections through this node, which a later move would break.
-        let may_have_served = may_have_served_before(&term, claim, candidates.local());
+        // An owner takes its VIP again if a peer that was isolated offers it.
+        let may_have_served =
+            self.vips.is_owned(vip) || may_have_served_before(&term, claim, candidates.local());
         owned
             .usage
             .update(now, vip, candidates.pod_view(), may_have_served);

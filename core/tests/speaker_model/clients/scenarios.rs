@@ -395,3 +395,23 @@ fn speaker_that_crashes_again_before_it_knows_its_interfaces_keeps_its_grace_per
         script.fault(9_000, 0, Kind::SpeakerCrash, 2_900);
     });
 }
+
+#[test]
+fn owner_that_is_offered_its_own_address_remembers_its_connections() {
+    for length in [410, 510, 610] {
+        check(3, 0, &[], |script| {
+            change_all(script, 5_000, Change::Add { node: 1, startup: 0 });
+            change_all(
+                script,
+                19_000,
+                Change::Replace {
+                    node: 0,
+                    startup: 3_000,
+                    order: Order::Recreate,
+                    shutdown: QUICK,
+                },
+            );
+            script.fault(20_220, 2, Kind::PortBlocked, length);
+        });
+    }
+}
