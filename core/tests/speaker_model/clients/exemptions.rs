@@ -45,13 +45,15 @@ pub(super) enum Exemption {
     PodsNode,
     /// They waited for a node that had paused before.
     PausedBefore,
-    /// They lost the API server together with the pods' node or after it, and missed the new pod.
+    /// They lost the API server together with the pods' node or after it, and missed the new pod. Or they never had
+    /// that server, and knew no pods.
     UnseenPod,
-    /// The owner announced behind a blocked port, and had no peer from which to learn that the port had opened.
+    /// The owner announced behind a blocked port, and had no peer from which to learn that the port had opened, or
+    /// met one that had restarted.
     MissedAnnouncement,
     /// The owner lacked a default route.
     NoRoute,
-    /// The nodes that could have served were syncing.
+    /// The nodes that could have served were syncing, or were NotReady and left the address to one that was.
     Syncing,
     /// They were drained.
     LastResort,

@@ -12,7 +12,7 @@ use ferrolb_core::reason::Reason;
 
 use super::Millis;
 use super::exemptions::moves::Move;
-use super::exemptions::outages::{Outage, has_returned_alone};
+use super::exemptions::outages::{Outage, end_of_rejoin, has_returned_alone};
 use super::exemptions::{CHECK, Exemption, NodeHistory, Tally, blocks_clients, lacks_route};
 use super::script::{Kind, Obstacle, Script, TICK, VIPS};
 use super::workloads::{Endpoint, targets};
@@ -318,6 +318,11 @@ impl Clients {
         {
             tally.count(Exemption::MissedAnnouncement);
             self.cache_deadline = self.resolve_at;
+            return Ok(());
+        }
+        if let Some(end) = self.bursts.nodes().find_map(|node| end_of_rejoin(node, world)) {
+            tally.count(Exemption::MissedAnnouncement);
+            self.cache_deadline = end;
             return Ok(());
         }
         Err(format!(

@@ -16,6 +16,12 @@ const PAUSED_BEFORE: Millis = 3_700;
 const LONGEST_PAUSE: Millis = 30_200;
 /// How long the other ports of a restarting switch may take to follow the first.
 const REJOIN: Millis = 750;
+/// How long a node that was cut off waits for the records of missing peers.
+const REJOIN_END: Millis = 1_500;
+/// How soon speakers find each other once a port has opened.
+const DISCOVERY: Millis = 1_000;
+/// How soon addresses leave the node with all the pods, however slowly its speaker starts.
+const LONGEST_STARTUP: Millis = 61_200;
 /// How long a last resort waits for a speaker that has exited.
 const LAST_RESORT: Millis = 30_000;
 /// How soon an address leaves a node whose pod is reachable only over a second network.
@@ -48,7 +54,8 @@ impl Outage<'_> {
 
     /// The last owner, apart from nodes that answered only between the opening of their port and their first gossip.
     fn last_settled_owner(&self) -> Option<usize> {
-        let is_settled = |it: &NodeHistory| !(it.unheard_at..it.unheard_at + 1_000).contains(&it.answered_at);
+        let is_settled =
+            |it: &NodeHistory| !(it.unheard_at..it.unheard_at + DISCOVERY).contains(&it.answered_at);
         (0..self.nodes.len())
             .filter(|node| is_settled(&self.nodes[*node]))
             .max_by_key(|node| self.nodes[*node].answered_at)
@@ -110,12 +117,7 @@ impl Outage<'_> {
                 .able
                 .iter()
                 .all(|node| world.group.lacks(*node, Input::ProxyLease));
-        let had_all_pods = world.now < history.sole_at + 1_000;
-        let was_silent = world.had(node, RESTART.min(absence), Kind::silences_node);
-        let is_starting = world.had(node, 1_000, |kind| {
-            matches!(kind, Kind::Late(_)) && kind.stops_election()
-        });
-        if had_all_pods && (was_silent || !is_steered && (absence < RESTART || is_starting)) {
+        if self.awaits_pods_node(node, is_steered, world) {
             return Some(Exemption::PodsNode);
         }
         // A blocked port does not interrupt the speaker.
@@ -125,19 +127,48 @@ impl Outage<'_> {
         if !is_steered && absence < STALL && was_interrupted && self.was_alive(node, world) {
             return Some(Exemption::SlowSpeaker);
         }
+        let was_silent = world.had(node, absence, Kind::silences_node);
         if !is_steered && absence < PAUSED_BEFORE && was_silent && self.has_paused(node, world) {
             return Some(Exemption::PausedBefore);
         }
         let had_them_then = history.answered_at <= history.sole_at + LAG
             || world.had(node, absence + LAG, |kind| kind == Kind::ApiBlocked);
-        let mut successors = self
-            .able
-            .iter()
-            .filter(|it| of_successor(**it, world).is_none())
-            .peekable();
-        let missed_the_pod =
-            successors.peek().is_some() && successors.all(|it| world.had(*it, LAG, Kind::stops_watches));
-        (had_them_then && missed_the_pod).then_some(Exemption::UnseenPod)
+        if had_them_then && self.all_successors(world, |it| world.had(it, LAG, Kind::stops_watches)) {
+            return Some(Exemption::UnseenPod);
+        }
+        // A speaker that has never listed the pods assumes that a running owner has them all.
+        let may_be_restarting = !is_steered && absence < RESTART && self.was_alive(node, world);
+        (may_be_restarting && self.all_successors(world, |it| has_never_had_api(it, world)))
+            .then_some(Exemption::UnseenPod)
+    }
+
+    /// Whether some nodes could serve and have no excuse of their own, and all of them match.
+    fn all_successors(&self, world: &World<'_>, matches: impl Fn(usize) -> bool) -> bool {
+        let able = self.able.iter().copied();
+        let mut successors = able.filter(|it| of_successor(*it, world).is_none()).peekable();
+        successors.peek().is_some() && successors.all(matches)
+    }
+
+    /// Whether peers may still wait for an absent owner because it has all the pods.
+    fn awaits_pods_node(&self, node: usize, is_steered: bool, world: &World<'_>) -> bool {
+        let history = self.nodes[node];
+        if history.sole_at + 1_000 <= world.now {
+            return false;
+        }
+        // After a silence, the owner can answer clients and fail again before its peers have found it.
+        let absence = world.now - history.answered_at;
+        if world.had(node, RESTART.min(absence + DISCOVERY), Kind::silences_node) {
+            return true;
+        }
+        if is_steered || LONGEST_STARTUP <= absence {
+            return false;
+        }
+        let prolongs_startup = |fault: &Fault| match fault.kind {
+            Kind::Late(_) => fault.kind.stops_election() && world.now < fault.until + 1_000,
+            Kind::SpeakerStall | Kind::SpeakerCrash => world.now < fault.from + STALL,
+            _ => false,
+        };
+        absence < RESTART || world.script.during(node, 0, world.now).any(prolongs_startup)
     }
 
     /// Whether the node returned from a short silence before this outage. Two nodes cannot tell which one was silent.
@@ -162,8 +193,16 @@ impl Outage<'_> {
     }
 }
 
-/// Why a node that could serve need not have taken the address yet.
-fn of_successor(node: usize, world: &World<'_>) -> Option<Exemption> {
+/// Whether a node's speaker has been without the API server since its start.
+fn has_never_had_api(node: usize, world: &World<'_>) -> bool {
+    let faults = world.script.during(node, world.now, world.now);
+    faults
+        .filter(|it| it.kind == Kind::ApiBlocked)
+        .any(|it| world.had(node, world.now - it.from + TICK, Kind::ends_speaker))
+}
+
+/// Whether a node's speaker has returned so recently that it may be waiting for its peers or for the owner.
+fn is_syncing(node: usize, world: &World<'_>) -> bool {
     let others = || others(node, world);
     // A speaker that was away itself starts to wait for the owner only when it returns.
     let time = if others().any(|other| world.had(other, SYNC, Kind::stops_election)) {
@@ -174,7 +213,16 @@ fn of_successor(node: usize, world: &World<'_>) -> Option<Exemption> {
     // A node that heard no peer stops answering when the first one returns, in case the switch has restarted.
     let was_alone = others().all(|other| world.had(other, REJOIN, Kind::stops_replies));
     let is_rejoining = was_alone && others().any(|other| !world.has(other, Kind::stops_replies));
-    if world.now < SYNC || is_rejoining || world.had(node, time, Kind::stops_election) {
+    world.now < SYNC || is_rejoining || world.had(node, time, Kind::stops_election)
+}
+
+/// Why a node that could serve need not have taken the address yet.
+fn of_successor(node: usize, world: &World<'_>) -> Option<Exemption> {
+    let others = || others(node, world);
+    // A NotReady node leaves the address to a Ready one, and cannot see that this peer is waiting.
+    let is_preferred = |other| world.is_ready(other) && !world.has(other, Kind::stops_replies);
+    let defers = !world.is_ready(node) && others().any(|it| is_preferred(it) && is_syncing(it, world));
+    if defers || is_syncing(node, world) {
         return Some(Exemption::Syncing);
     }
     let is_in_service = |other| !is_drained(other, world) && !world.has(other, Kind::stops_replies);
@@ -184,17 +232,33 @@ fn of_successor(node: usize, world: &World<'_>) -> Option<Exemption> {
             kind => kind.stops_replies() && world.now < it.from + DEMOTION,
         })
     };
-    (is_drained(node, world) && others().any(|other| is_awaited(other) || is_in_service(other)))
+    // A speaker without API access misses the end of its drain.
+    let seems_drained = world.had(node, world.view_age(node) - LAG, |kind| kind == Kind::Drained);
+    (seems_drained && others().any(|other| is_awaited(other) || is_in_service(other)))
         .then_some(Exemption::LastResort)
 }
 
 /// Whether a node has just returned from behind a blocked port, and no other speaker is running.
 pub(in crate::clients) fn has_returned_alone(node: usize, history: NodeHistory, world: &World<'_>) -> bool {
     let ago = world.now - history.unheard_at;
-    ago < 1_000
+    ago < DISCOVERY
         && world.is_reachable(node)
         && world.had(node, ago + TICK, |kind| kind == Kind::PortBlocked)
         && others(node, world).all(|other| world.has(other, Kind::stops_replies))
+}
+
+/// By when a node must announce again, if its port has opened and a peer's speaker restarted during the block. The node
+/// may have been the only survivor, so it keeps answering, but draws no clients until the owners could have objected.
+pub(in crate::clients) fn end_of_rejoin(node: usize, world: &World<'_>) -> Option<Millis> {
+    let block = world
+        .begun_faults()
+        .filter(|it| it.node == node && it.kind == Kind::PortBlocked)
+        .max_by_key(|it| it.until)?;
+    let end = block.until + DISCOVERY + REJOIN_END;
+    let has_peer_restarted = world
+        .begun_faults()
+        .any(|it| it.node != node && it.kind.ends_speaker() && (block.from..=world.now).contains(&it.until));
+    (has_peer_restarted && (block.until..end).contains(&world.now)).then_some(end)
 }
 
 fn others(node: usize, world: &World<'_>) -> impl Iterator<Item = usize> {
