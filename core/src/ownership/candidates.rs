@@ -26,9 +26,10 @@ use super::wire::message::Stage;
 use crate::k8s::node::NodeName;
 use crate::k8s::service::TrafficPolicy;
 use crate::net::address::Family;
-use crate::net::interface::{IfIndex, Links};
+use crate::net::interface::{IfIndex, Interface, Links};
 use crate::placement::candidate::{EligibilityRules, network_link};
 use crate::placement::cluster_state::{ClaimInfo, ClusterState};
+use crate::placement::default_route;
 use crate::placement::interfaces::allowed_on_node;
 use crate::placement::pods::{PodState, Pods};
 use crate::placement::rank::{Load, Preference, Rank};
@@ -199,14 +200,28 @@ impl<'a> Candidates<'a> {
         !user_prefers_another
     }
 
-    /// Whether a ready peer is ineligible for a VIP, so that waiting for it is pointless. Fitness and Node readiness are
-    /// ignored here, because they may be about to recover.
+    /// Whether a ready peer will not take a VIP back, so that waiting for it is pointless. Fitness is ignored here,
+    /// because it may be about to recover.
     pub(crate) fn is_ruled_out(self, vip: IpAddr, node: &NodeName) -> bool {
         let profile = self
             .peers
             .get(node)
             .and_then(|peer| peer.profile_in(Stage::Ready));
-        profile.is_some_and(|profile| self.rules().interfaces_of(vip, node, profile.links()).is_err())
+        profile.is_some_and(|profile| {
+            self.rules().interfaces_of(vip, node, profile.links()).is_err()
+                || self.replaces_not_ready(vip, node)
+        })
+    }
+
+    /// Whether a peer is NotReady, this Node is Ready, and a ready pod runs elsewhere than on that peer.
+    fn replaces_not_ready(self, vip: IpAddr, peer: &NodeName) -> bool {
+        let cluster = self.cluster_state();
+        if cluster.is_ready(peer) || !cluster.is_ready(self.local()) || self.pods().is_outdated() {
+            return false;
+        }
+        self.pods()
+            .of(vip)
+            .any(|pod| pod.is_ready() && pod.node() != Some(peer))
     }
 
     pub(crate) const fn pod_view(self) -> &'a PodView {
@@ -419,8 +434,17 @@ impl<'a> Candidates<'a> {
                 fitness >= own
                     && self.cluster_state().is_ready(node)
                     && is_stable(node)
-                    && profile.is_some_and(|profile| profile.follows_api)
+                    && profile.is_some_and(|profile| {
+                        profile.follows_api && !self.lacks_local_route(vip, &profile.interfaces)
+                    })
             })
+    }
+
+    /// Whether a peer's interfaces list no default route for a VIP, although this node's do. Speakers can disagree for
+    /// minutes on whether the router is to blame, so the peer may rank itself below this node while it seems fit here.
+    fn lacks_local_route(self, vip: IpAddr, interfaces: &[Interface]) -> bool {
+        !self.is_control_plane_vip(vip)
+            && default_route::is_missing(Family::of(vip), interfaces, &self.cluster_state().interfaces)
     }
 
     /// Whether the claim's status names no other node, and this one has all the VIP's pods. After a restart of its

@@ -415,3 +415,33 @@ fn owner_that_is_offered_its_own_address_remembers_its_connections() {
         });
     }
 }
+
+#[test]
+fn peers_stop_waiting_for_a_not_ready_owner_that_leaves_its_addresses_to_them() {
+    check(3, 1, &[Exemption::NotReady], |script| {
+        change_all(script, 5_000, Change::Add { node: 1, startup: 0 });
+        script.fault(6_000, 0, Kind::RuntimeStopped, 20_000);
+        script.fault(8_000, 0, Kind::SpeakerCrash, 200);
+    });
+}
+
+/// Node 1 blames the router for the missing route. The new speaker of node 0 never saw that route, and blames its node.
+#[test]
+fn not_ready_node_does_not_leave_addresses_to_a_peer_without_a_route() {
+    let mut script = Script::new(2, 0);
+    change_all(
+        &mut script,
+        2_000,
+        Change::Add {
+            node: 0,
+            startup: 2_000,
+        },
+    );
+    script.fault(5_000, 1, Kind::RuntimeStopped, 40_000);
+    script.fault(6_000, 0, Kind::NoIpv6Route, 30_000);
+    script.fault(8_000, 0, Kind::SpeakerExit, 500);
+    assert_eq!(
+        super::run(&script, &mut Tally::default()),
+        Ok(vec![0; VIPS.len()])
+    );
+}

@@ -187,7 +187,7 @@ impl UnownedVip<'_> {
 
     /// The result of the first rule that applies, even if its deadline has passed.
     fn first_grace_rule(&self) -> Option<Delay> {
-        // The former owner's speaker is running, but its node is not eligible for this VIP. Waiting cannot help.
+        // The former owner's speaker is running, but will not take this VIP back. Waiting cannot help.
         if self.candidates.is_ruled_out(self.vip, self.former.node) {
             return None;
         }
