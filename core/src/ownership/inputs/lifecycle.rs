@@ -116,9 +116,15 @@ impl Ownership {
     /// previous epochs. The recovery then has two phases:
     ///
     /// 1. When the first ends, this node answers again for the VIPs that no peer has contested.
-    /// 2. When the second ends, it publishes their raised epochs.
+    /// 2. When the second ends, it publishes their raised epochs. It also announces them again, because clients may
+    ///    have missed every announcement so far.
     pub(super) fn end_rejoin_phase(&mut self, now: Time, cause: PhaseEnd) {
         for vip in self.isolation.end_phase(now, cause, &mut self.timers) {
+            if !self.isolation.is_rejoining()
+                && let Some(owned) = self.vips.owned_mut(vip)
+            {
+                self.planner.request_burst(vip, owned);
+            }
             self.transitions().publish_owned(vip);
         }
         self.vips.requeue_owned();

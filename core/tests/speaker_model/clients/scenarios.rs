@@ -445,3 +445,14 @@ fn not_ready_node_does_not_leave_addresses_to_a_peer_without_a_route() {
         Ok(vec![0; VIPS.len()])
     );
 }
+
+/// The only peer that node 1 meets has restarted, so node 1 may have been the only survivor and keeps answering.
+#[test]
+fn addresses_taken_behind_a_blocked_port_are_announced_again() {
+    check(3, 1, &[Exemption::MissedAnnouncement], |script| {
+        change_all(script, 5_000, Change::Add { node: 1, startup: 0 });
+        script.fault(8_000, 1, Kind::PortBlocked, 11_000);
+        script.fault(9_000, 2, Kind::SpeakerCrash, 9_900);
+        script.fault(18_000, 0, Kind::PowerOff, 20_000);
+    });
+}
