@@ -82,10 +82,15 @@ impl Usage {
         self.unused_until = now + POD_CHANGE;
     }
 
+    /// Whether the listed pods are still assumed to have no connections.
+    pub(crate) fn is_exempt(&self, now: Time) -> bool {
+        now < self.unused_until
+    }
+
     pub(crate) fn may_have_connections(&self, now: Time) -> bool {
         self.pods.iter().any(|used| match used.expires_at {
             Some(expires_at) => now < expires_at,
-            None => self.unused_until <= now,
+            None => !self.is_exempt(now),
         })
     }
 }

@@ -166,6 +166,24 @@ fn new_vip_follows_a_slice_that_arrives_just_after_the_first_list() {
     group.pods = Pods::default().outdated(true).into();
     (0..3).for_each(|node| group.start(node));
     group.run(millis(500)).unwrap();
+    assert_follows_first_slice(&mut group);
+}
+
+/// The recovery of a new link lasts longer than the time in which a VIP may follow its pod.
+#[test]
+fn new_vip_follows_its_pod_to_a_node_that_has_just_reported_its_link() {
+    let mut group = Group::new(3, &[Detection::AUTO], 0);
+    group.pods = Pods::default().outdated(true).into();
+    (0..3).for_each(|node| group.set_carrier(node, false));
+    (0..3).for_each(|node| group.start(node));
+    group.run(millis(500)).unwrap();
+    (0..3).for_each(|node| group.set_carrier(node, true));
+    group.run(millis(50)).unwrap();
+    assert_follows_first_slice(&mut group);
+}
+
+/// Delivers an empty list of pods, and then a pod on a node that does not own the VIP.
+fn assert_follows_first_slice(group: &mut Group) {
     group.pods = Arc::default();
     (0..3).for_each(|node| group.deliver_pods(node));
     group.run(millis(150)).unwrap();

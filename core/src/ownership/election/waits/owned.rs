@@ -112,7 +112,7 @@ impl<'a> OptionalMove<'a> {
         let until = match self.motive {
             Motive::Requested if hold_down.is_request_new() => self.on_new_request(hold_down),
             Motive::Requested | Motive::Preferred => self.after_hold_down(hold_down, moves, timing),
-            Motive::BetterPod if self.follows_pod_change(moves, timing) => self.on_pod_change(),
+            Motive::BetterPod if self.follows_pod_change(owned, moves, timing) => self.on_pod_change(),
             // The datapath steers these connections. Unsteered ones have caused the early return above.
             Motive::BetterPod if self.is_in_use => self.after_hold_down(hold_down, moves, timing),
             Motive::BetterPod => self.while_unused(hold_down, moves, timing),
@@ -165,8 +165,9 @@ impl<'a> OptionalMove<'a> {
             .max(self.target_recovered_at)
     }
 
-    /// Whether the VIP's pods changed within the last second, and the VIP may follow them without any damping.
-    fn follows_pod_change(&self, moves: &Moves, timing: &Timing) -> bool {
+    /// Whether the VIP's pods changed or it got its first owner within the last second, so that it may follow its pods
+    /// without any damping.
+    fn follows_pod_change(&self, owned: &Owned, moves: &Moves, timing: &Timing) -> bool {
         // Pods that restart in a loop on two nodes would pass the VIP back and forth.
         let has_local_pod = self
             .candidates
@@ -176,7 +177,7 @@ impl<'a> OptionalMove<'a> {
         if has_local_pod && moves.has_recent(self.now, timing) {
             return false;
         }
-        self.now < self.candidates.pod_view().change_is_new_until(self.vip)
+        owned.usage.is_exempt(self.now) || self.now < self.candidates.pod_view().change_is_new_until(self.vip)
     }
 
     /// When to follow a pod that has just appeared. Without the datapath, the VIP must move now: clients will soon
