@@ -88,7 +88,7 @@ impl fmt::Display for TcpGap {
             Self::NoTcp => f.write_str("the check cannot test UDP or SCTP"),
             Self::OptedOut => f.write_str("the annotation ferrolb.io/check-ports turns that off"),
             Self::SkippedByOwner => f.write_str(
-                "the owner's proxy is older than 0.7.0, or its speaker cannot read the EndpointSlices",
+                "the owner's proxy is older than 0.7.0, or its speaker cannot read the EndpointSlices or the proxy's Lease",
             ),
             Self::Steered => f.write_str("the datapath tests its own forwarding"),
             Self::TooManyPorts => write!(f, "only {MAX_PORTS} TCP ports are checked"),

@@ -4,7 +4,8 @@
 //! proxy, and needs no settings. There are two occasions:
 //!
 //! - A VIP should return to a preferred node that may have just booted.
-//! - A NotReady owner has lost the API server, and cannot see whether another node has a pod.
+//! - A NotReady owner has lost the API server, and cannot see whether another node has a pod. If its own pod is
+//!   probably still ready, a connection would prove nothing, so the owner only waits for that pod's eviction.
 //!
 //! For example, the preferred n1 reboots, and its speaker starts 70 s before its kube-proxy. The owner n2 keeps the VIP
 //! until n1 forwards a SYN. A VIP with only UDP ports cannot be tried, and returns 5 minutes after the speaker's start.
