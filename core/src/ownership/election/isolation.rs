@@ -89,7 +89,7 @@ pub(crate) struct Isolation {
     stalled_until: Time,
     /// When this node last heard a peer after a time without any.
     reconnected_at: Time,
-    /// The peers that have failed since then, and have not been heard again.
+    /// The peers that have failed since then and since the last stall, and have not been heard again.
     failed: BTreeSet<NodeName>,
     /// The VIPs that this node took, or whose epoch it raised, since the last contact. During a rejoin, the demoted
     /// VIPs.
@@ -260,8 +260,10 @@ impl Isolation {
     }
 
     /// Records that the process did not run, so the time until now is no sign that a peer was unreachable.
-    pub(crate) const fn note_stall(&mut self, now: Time) {
+    pub(crate) fn note_stall(&mut self, now: Time) {
         self.stalled_until = now;
+        // A peer may have completed the failover meanwhile, and then demoted its records because this node was silent.
+        self.failed.clear();
     }
 
     /// Records that this node raises a VIP's epoch on its own, outside a handover. A demotion returns to `previous`.

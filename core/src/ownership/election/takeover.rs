@@ -446,7 +446,8 @@ pub(crate) fn ignores_record(
     {
         return false;
     }
-    let took_it_alone = record.slot == DEMOTED_SUCCESSOR_SLOT && record.epoch <= loss.epoch;
+    // A later epoch shows that the failover is complete, and that the successor has demoted its record only afterwards.
+    let took_it_alone = record.slot == DEMOTED_SUCCESSOR_SLOT && vips.highest_epoch(vip) <= loss.epoch;
     let was_replaced = record.epoch < loss.epoch && now < peer.recovered_at();
     took_it_alone || was_replaced
 }
