@@ -156,6 +156,10 @@ impl Ownership {
             self.takeovers.cancel(vip, &mut self.vips);
             return;
         }
+        // The takeover starts over, so that it waits for the missing record.
+        if takeover::has_missed_owner(vip, &self.vips) {
+            self.takeovers.cancel(vip, &mut self.vips);
+        }
         if self.vips.orphan(vip).is_none() {
             takeover::mark_orphan(now, vip, &mut self.vips, candidates, &mut self.timers);
             // The former owner may have a successor already. Ask the peers for the latest versions of their records.

@@ -70,6 +70,8 @@ pub(crate) enum Role {
 #[derive(Clone, Debug)]
 pub(crate) struct Orphan {
     pub(crate) since: Time,
+    /// The epoch of the last owner that this node knew of then.
+    pub(crate) lost_epoch: Option<Epoch>,
     /// Another node may have taken the VIP already, with its record still on the way. Ranking the candidates waits up
     /// to 1 s for that record.
     pub(crate) awaits_record: bool,

@@ -212,6 +212,7 @@ pub(crate) fn mark_orphan(
     }
     let orphan = Orphan {
         since: now,
+        lost_epoch: last_loss(vip, vips).map(|loss| loss.epoch),
         awaits_record,
         first: None,
         turn: None,
@@ -234,6 +235,14 @@ fn input_timeout(vip: IpAddr, vips: &Vips, candidates: Candidates<'_>, timing: &
 /// before n2's record arrives. A takeover at that moment would take the VIP from a working owner.
 pub(crate) fn may_lack_record(vip: IpAddr, vips: &Vips) -> bool {
     last_loss(vip, vips).is_some_and(|loss| loss.may_be_superseded)
+}
+
+/// Whether this node has learned of a later owner since the VIP became an orphan, but lacks that owner's record.
+pub(crate) fn has_missed_owner(vip: IpAddr, vips: &Vips) -> bool {
+    let (Some(orphan), Some(loss)) = (vips.orphan(vip), last_loss(vip, vips)) else {
+        return false;
+    };
+    loss.may_be_superseded && orphan.lost_epoch < Some(loss.epoch)
 }
 
 /// Whether the ranking must still wait for the record of a possible new owner (see `may_lack_record`).

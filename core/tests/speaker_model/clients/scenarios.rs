@@ -456,3 +456,15 @@ fn addresses_taken_behind_a_blocked_port_are_announced_again() {
         script.fault(18_000, 0, Kind::PowerOff, 20_000);
     });
 }
+
+/// Node 1 may hear node 0, which no longer has the addresses, before it hears their new owner.
+#[test]
+fn handover_that_a_node_missed_behind_its_blocked_port_stands() {
+    for length in [3_000, 3_100, 3_200, 3_300] {
+        check(3, 2, &[Exemption::Requested], |script| {
+            script.fault(8_000, 1, Kind::PortBlocked, length);
+            script.fault(10_000, 0, Kind::Drained, 3_000);
+            script.fault(10_800, 2, Kind::Loss, 1_000);
+        });
+    }
+}
