@@ -344,13 +344,14 @@ impl ApiLoop {
         if self.node_state.checks_addresses() {
             self.index.add_check_targets(&mut pods, self.checks_ports);
         }
+        let node = NodeName::from(self.node_state.node());
+        self.unready.set(self.index.unready_services(&cluster, &node));
         self.ports.pods.send_replace(pods.into());
         self.ports.cluster.put(ApiState {
             facts: cluster,
             // The owner that each claim's status names.
             named_owners: self.index.named_owners(),
         });
-        self.unready.set(self.index.unready_services());
         self.node_state
             .set_services_without_ports(self.index.services_without_ports());
         self.publish_after = began + PUBLISH_INTERVAL.max(began.elapsed() * PUBLISH_SHARE);

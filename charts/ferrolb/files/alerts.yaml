@@ -93,9 +93,10 @@ groups:
     labels: {severity: warning}
     annotations:
       runbook_url: docs/monitoring.md#ferrolbnoreadypod
-      summary: A Service has pods, but none is ready.
+      summary: A Service has pods, but its clients reach no ready one.
       description: >-
-        No pod of Service {{ $labels.service_namespace }}/{{ $labels.service_name }} is ready, so its clients fail.
+        No pod of Service {{ $labels.service_namespace }}/{{ $labels.service_name }} is ready, or under
+        externalTrafficPolicy Local none on the node that announces it, so its clients fail.
 
   - alert: FerroLBServiceRenumbered
     # The range bridges a change of leader.

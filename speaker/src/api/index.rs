@@ -18,6 +18,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ferrolb_core::address_check::coverage::MAX_REPORTED;
+use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::k8s::selector::Labels;
 use ferrolb_core::k8s::service::{ServiceKey, TrafficPolicy};
 use ferrolb_core::net::address::{Family, parse_claim_name};
@@ -199,13 +200,19 @@ impl ApiIndex {
         }
     }
 
-    /// The Services that hold a claim and have only unready pods. Empty while the cache may be outdated.
-    pub(crate) fn unready_services(&self) -> BTreeSet<UnreadyService> {
+    /// The Services that hold a claim, and whose clients reach no ready pod: all pods are unready, or the `local` node
+    /// announces the VIP under policy Local without one. Empty while the cache may be outdated.
+    pub(crate) fn unready_services(
+        &self,
+        cluster: &ClusterState,
+        local: &NodeName,
+    ) -> BTreeSet<UnreadyService> {
         let mut unready = slices::unready_services(self.slices.iter().map(|(_, slice)| slice), |node| {
             self.nodes
                 .get(&ObjectKey::cluster(node.as_str()))
                 .is_some_and(|node| node.ready)
         });
+        unready.extend(services_without_endpoint_on_owner(cluster, local));
         if unready.is_empty() || self.lists().are_outdated {
             return BTreeSet::new();
         }
@@ -506,6 +513,27 @@ fn local_services(info: &ClaimInfo) -> impl Iterator<Item = &ServiceKey> {
         .iter()
         .filter(|holder| holder.traffic_policy == TrafficPolicy::Local)
         .map(|holder| &holder.service)
+}
+
+/// The Services with policy Local whose VIP `owner` announces, although only other nodes have a serving endpoint. If
+/// none of those nodes can take over, the owner keeps the VIP for its open connections, and new clients fail.
+fn services_without_endpoint_on_owner(cluster: &ClusterState, owner: &NodeName) -> Vec<UnreadyService> {
+    let mut found = Vec::new();
+    for (vip, claim) in &cluster.claims {
+        if claim.status_owner.as_ref() != Some(owner) {
+            continue;
+        }
+        for service in local_services(claim) {
+            let hosts = cluster.hosts_of(service, *vip);
+            if hosts.is_some_and(|hosts| !hosts.is_empty() && !hosts.contains_key(owner)) {
+                found.push(UnreadyService {
+                    service: service.clone(),
+                    down_node: None,
+                });
+            }
+        }
+    }
+    found
 }
 
 #[cfg(test)]

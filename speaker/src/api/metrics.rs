@@ -49,7 +49,7 @@ impl WriteMetrics {
     }
 }
 
-/// The series of the Services whose pods are all unready.
+/// The series of the Services whose clients reach no ready pod.
 #[derive(Default)]
 pub(super) struct UnreadyServices {
     series: Family<[(&'static str, String); 3], Gauge>,
@@ -61,7 +61,7 @@ impl UnreadyServices {
         let metrics = Self::default();
         registry.register(
             "service_unready",
-            "1 while a Service has pods, but no ready endpoint, by the NotReady node of a pod",
+            "1 while a Service has pods, but its clients reach no ready one, by the NotReady node of a pod",
             metrics.series.clone(),
         );
         metrics

@@ -30,7 +30,7 @@ struct UnreadyPod {
     is_terminating: bool,
 }
 
-/// A Service that has a pod, but no ready endpoint.
+/// A Service that has a pod, but no ready endpoint that its clients can reach.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct UnreadyService {
     pub(crate) service: ServiceKey,

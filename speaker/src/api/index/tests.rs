@@ -7,7 +7,6 @@
     clippy::indexing_slicing
 )]
 
-use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::net::address::Family;
 use ferrolb_core::placement::cluster_state::{EndpointState, Hosts};
 use serde_json::json;
@@ -155,6 +154,24 @@ fn local_claims_wait_for_endpoints_without_blocking_others() {
         Hosts::from([(NodeName::from("n3"), EndpointState::Ready)]),
     )]);
     assert_eq!(cluster.local_endpoints, BTreeMap::from([(Family::V4, expected)]));
+}
+
+#[test]
+fn only_an_owner_that_lacks_the_local_endpoint_reports_a_service_with_a_ready_pod() {
+    // The claim's status names n2.
+    for (policy, pods_node, speaker, expected) in [
+        ("Local", "n3", "n2", 1),
+        ("Local", "n2", "n2", 0),
+        ("Local", "n3", "n1", 0),
+        ("Cluster", "n3", "n2", 0),
+    ] {
+        let mut index = mk_listed();
+        apply_claim(&mut index, API, policy, "Held");
+        index.absorb(mk_slice(API, pods_node));
+        let cluster = index.cluster_state();
+        let unready = index.unready_services(&cluster, &speaker.into());
+        assert_eq!(unready.len(), expected, "{policy}, pod on {pods_node}, {speaker}");
+    }
 }
 
 #[test]

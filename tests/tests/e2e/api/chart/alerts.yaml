@@ -589,8 +589,8 @@ tests:
     - exp_labels: {namespace: ferrolb-system, severity: warning, service_namespace: shop, service_name: web}
       exp_annotations:
         runbook_url: docs/monitoring.md#ferrolbnoreadypod
-        summary: A Service has pods, but none is ready.
-        description: No pod of Service shop/web is ready, so its clients fail.
+        summary: A Service has pods, but its clients reach no ready one.
+        description: No pod of Service shop/web is ready, or under externalTrafficPolicy Local none on the node that announces it, so its clients fail.
 
 - name: a renumbering alerts for an hour across leaders, unless it was requested or follows the prefix
   interval: 1m
