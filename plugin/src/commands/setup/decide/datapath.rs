@@ -107,7 +107,7 @@ fn choose_datapath(facts: &Facts, proxy: ServiceProxy, plan: &mut Plan) -> Datap
     }
     if proxy == ServiceProxy::Unknown {
         let message = "It is not visible whether the nodes run kube-proxy, so the values enable neither the datapath nor a health check.";
-        let finding = Finding::new(Reason::CheckSkipped, "Service proxy", message);
+        let finding = Finding::new(Reason::CheckSkipped, "kube-proxy", message);
         plan.findings
             .push(finding.with_fix("If they do, uncomment the section datapath."));
         plan.offer(
