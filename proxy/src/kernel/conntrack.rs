@@ -165,17 +165,20 @@ fn tuple(Flow { frontend, client }: Flow) -> Vec<Tuple> {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
-    use std::net::UdpSocket;
+    use std::cell::{Cell, RefCell};
+    use std::collections::BTreeMap;
+    use std::net::{SocketAddr, TcpListener, UdpSocket};
     use std::process::Command;
+    use std::time::Duration;
 
-    use nix::sched::{CloneFlags, unshare};
+    use nix::sched::{CloneFlags, CpuSet, sched_getcpu, sched_setaffinity, unshare};
+    use nix::unistd::Pid;
+    use socket2::{Domain, Type};
 
     use super::*;
 
-    #[test]
-    #[ignore = "needs root; run by cargo xtask test"]
-    fn deleting_entries_while_reading_the_table_misses_none() {
+    /// Moves this thread to a new network namespace that tracks connections.
+    fn enter_namespace() {
         unshare(CloneFlags::CLONE_NEWNET).expect("needs root");
         let script = "ip link set lo up; nft 'table ip t { chain c { type filter hook output priority 0; ct state new; }; }'";
         assert!(
@@ -185,6 +188,56 @@ mod tests {
                 .unwrap()
                 .success()
         );
+    }
+
+    #[test]
+    #[ignore = "needs root; run by cargo xtask test"]
+    fn a_connection_that_replaces_a_closed_one_during_the_deletion_keeps_its_entry() {
+        enter_namespace();
+        // The kernel reuses an entry's memory, and with it the entry's ID, on the same CPU.
+        let mut cpus = CpuSet::new();
+        cpus.set(sched_getcpu().unwrap()).unwrap();
+        sched_setaffinity(Pid::from_raw(0), &cpus).unwrap();
+        let server = TcpListener::bind("127.0.0.1:1").unwrap();
+        let connect = |port| {
+            let socket = socket2::Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+            // Closing resets the connection, which frees the port at once.
+            socket.set_linger(Some(Duration::ZERO)).unwrap();
+            socket
+                .bind(&SocketAddr::from(([127, 0, 0, 1], port)).into())
+                .unwrap();
+            socket.connect(&server.local_addr().unwrap().into()).unwrap();
+            socket
+        };
+        for port in 2..50 {
+            drop(connect(port));
+        }
+
+        let reconnected = RefCell::new(BTreeMap::new());
+        let reconnect_even = |entry: &Entry| {
+            let port = entry.client.port();
+            if port.is_multiple_of(2) {
+                reconnected
+                    .borrow_mut()
+                    .entry(port)
+                    .or_insert_with(|| connect(port));
+            }
+            entry.is_closed()
+        };
+        delete(table_family(Family::V4), reconnect_even).unwrap();
+
+        let mut left = BTreeSet::new();
+        each_flow(Family::V4, |entry| {
+            left.insert(entry.flow.client.port());
+        })
+        .unwrap();
+        assert_eq!(left, (2..50).step_by(2).collect());
+    }
+
+    #[test]
+    #[ignore = "needs root; run by cargo xtask test"]
+    fn deleting_entries_while_reading_the_table_misses_none() {
+        enter_namespace();
         let socket = UdpSocket::bind("127.0.0.1:1").unwrap();
         for port in 2..20_002 {
             socket.send_to(b"?", ("127.0.0.1", port)).unwrap();

@@ -12,7 +12,8 @@ use netlink_packet_netfilter::conntrack::{
 
 use super::{Family, Socket};
 
-/// The attribute with an entry's ID, which distinguishes the entry from a later one with the same tuple.
+/// The attribute with an entry's ID, a hash of its tuple and its place in memory. A later entry with the same tuple
+/// has another ID only if the kernel does not reuse that place, and it usually does.
 const CTA_ID: u16 = 12;
 
 /// Values of `enum tcp_conntrack`.
@@ -39,24 +40,49 @@ pub struct Entry {
 }
 
 /// Deletes the matching entries. It reads the whole table, which can be slow.
+///
+/// The kernel sends the table in batches, so an entry may be many milliseconds old when `matches` sees it. A client can
+/// meanwhile have opened a new TCP connection from the same port, which a deletion would break. Such entries are
+/// therefore read and matched again just before they are deleted.
 pub fn delete(family: Family, matches: impl Fn(&Entry) -> bool) -> io::Result<()> {
     // A second socket deletes each entry during the dump, so that the matches need not be collected in memory.
     let reader = Socket::open(family.into())?;
     let writer = Socket::open(family.into())?;
+    let delete_if_matching = |mut attributes: Vec<Attribute>| {
+        let Some(entry) = Entry::parse(&attributes).filter(&matches) else {
+            return Ok(());
+        };
+        attributes.retain(|found| matches!(found, Attribute::CtaTupleOrig(_)) || found.kind() == CTA_ID);
+        if entry.protocol == Protocol::Tcp
+            && !get(&writer, attributes.clone())?.is_some_and(|now| matches(&now))
+        {
+            return Ok(());
+        }
+        writer.request(Request(Message::Delete(attributes)), 0, drop)
+    };
     let mut deleted = Ok(());
     let dumped = reader.request(Request(Message::Get(Vec::new())), NLM_F_DUMP, |reply| {
-        if let Request(Message::New(mut attributes)) = reply
+        if let Request(Message::New(attributes)) = reply
             && deleted.is_ok()
-            && Entry::parse(&attributes).is_some_and(|entry| matches(&entry))
         {
-            attributes.retain(|found| matches!(found, Attribute::CtaTupleOrig(_)) || found.kind() == CTA_ID);
-            deleted = match writer.request(Request(Message::Delete(attributes)), 0, drop) {
+            deleted = match delete_if_matching(attributes) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
                 result => result,
             };
         }
     });
     deleted.and(dumped)
+}
+
+/// Reads the entry whose tuple is among the attributes. Fails with `NotFound` if there is none.
+fn get(socket: &Socket, attributes: Vec<Attribute>) -> io::Result<Option<Entry>> {
+    let mut entry = None;
+    socket.request(Request(Message::Get(attributes)), 0, |reply| {
+        if let Request(Message::New(attributes)) = reply {
+            entry = Entry::parse(&attributes);
+        }
+    })?;
+    Ok(entry)
 }
 
 impl Entry {
