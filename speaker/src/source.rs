@@ -241,8 +241,8 @@ pub(crate) struct Desired {
     pub(crate) since: Timestamp,
     /// Why the owner changed or was cleared.
     pub(crate) last_move: LastMove,
-    /// A host outside the cluster uses the address.
-    pub(crate) conflict: Option<Condition>,
+    /// A host outside the cluster uses the address. Boxed because it is rare.
+    pub(crate) conflict: Option<Box<Condition>>,
     /// The host that `conflict` names.
     pub(crate) conflicting_host: Option<MacAddress>,
     /// Why no node can announce the address. If set, nothing else is written.
@@ -257,7 +257,7 @@ pub(crate) struct Owner {
     /// Names of the interfaces.
     pub(crate) interfaces: Vec<String>,
     /// The MAC address of the first interface.
-    pub(crate) mac: Option<String>,
+    pub(crate) mac: Option<MacAddress>,
     /// The subnet of these interfaces that has the address.
     pub(crate) subnet: Option<IpNet>,
 }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use ferrolb_core::k8s::condition::Condition;
 use ferrolb_core::k8s::node::NodeName;
+use ferrolb_core::net::interface::MacAddress;
 use ferrolb_core::ownership::NamedOwner;
 use ferrolb_core::reason::{MoveReason, Unannounced};
 use ferrolb_core::resources::claim::Conflict;
@@ -51,7 +52,7 @@ impl Observed {
             owner: owner.map(|owner| Owner {
                 node: owner.node.into(),
                 interfaces: owner.interfaces,
-                mac: owner.mac_address,
+                mac: owner.mac_address.as_deref().and_then(parse_mac),
                 subnet: subnet.and_then(|text| text.parse().ok()),
             }),
             conflict: status.and_then(claim::conflict).map(Box::new),
@@ -138,7 +139,7 @@ impl Desired {
             return None;
         }
         let is_new_epoch = self.epoch > observed.epoch;
-        let is_same_conflict = Condition::say_same(self.conflict.as_ref(), observed.conflict.as_deref());
+        let is_same_conflict = Condition::say_same(self.conflict.as_deref(), observed.conflict.as_deref());
         let is_same_owner = self.owner.as_deref() == observed.owner.as_ref();
         if !is_new_epoch && is_same_conflict && is_same_owner {
             return None;
@@ -187,7 +188,7 @@ impl Desired {
         let owner = ClaimOwner {
             node: owner.node.to_string(),
             interfaces: owner.interfaces.clone(),
-            mac_address: owner.mac.clone(),
+            mac_address: owner.mac.map(|mac| mac.to_string()),
             since: Some(MicroTime(self.since)),
         };
         with_nulls(json!(owner), &["interfaces", "macAddress"])
@@ -219,6 +220,13 @@ fn diagnosis_patch(diagnosis: &Condition, observed: &Observed) -> Option<Value> 
     Some(json!({"metadata": {"resourceVersion": observed.version}, "status": {"conditions": conditions}}))
 }
 
+/// Parses six hexadecimal numbers with colons between them.
+fn parse_mac(text: &str) -> Option<MacAddress> {
+    let octets = text.split(':').map(|octet| u8::from_str_radix(octet, 16).ok());
+    let octets: Vec<u8> = octets.collect::<Option<_>>()?;
+    octets.try_into().ok().map(MacAddress)
+}
+
 fn is_from_speaker(diagnosis: &Condition) -> bool {
     Unannounced::from_code(&diagnosis.reason).is_from_speaker()
 }
@@ -241,7 +249,7 @@ mod tests {
         Owner {
             node: node.into(),
             interfaces: vec!["eth0".to_owned()],
-            mac: Some("02:00:00:00:00:01".to_owned()),
+            mac: Some(MacAddress([2, 0, 0, 0, 0, 1])),
             subnet: Some("192.0.2.0/24".parse().expect("a literal subnet")),
         }
     }
@@ -355,10 +363,19 @@ mod tests {
     }
 
     #[test]
+    fn a_stored_mac_address_is_parsed_unless_it_is_malformed() {
+        let mac = MacAddress([0xbc, 0x24, 0x11, 0, 0xff, 0x0a]);
+        assert_eq!(parse_mac(&mac.to_string()), Some(mac));
+        for text in ["", "bc:24:11:00:ff", "bc:24:11:00:ff:0a:01", "bc:24:11:00:ff:zz"] {
+            assert_eq!(parse_mac(text), None, "{text}");
+        }
+    }
+
+    #[test]
     fn conflict_is_written_once_and_cleared() {
         let mut desired = mk_desired(7, Some(mk_owner("n1")));
         let mut observed = mk_observed(7, Some(mk_owner("n1")));
-        desired.conflict = mk_conflict("02:00:00:00:00:09");
+        desired.conflict = mk_conflict("02:00:00:00:00:09").map(Box::new);
         let patch = desired.patch(&observed).expect("the status differs");
         assert_eq!(patch["status"]["conditions"][0]["type"], "Conflict");
         assert_eq!(patch["status"].get("lastMove"), None, "nothing has moved");
@@ -374,7 +391,7 @@ mod tests {
     #[test]
     fn written_status_round_trips() {
         let mut desired = mk_desired(7, Some(mk_owner("n1")));
-        desired.conflict = mk_conflict("02:00:00:00:00:09");
+        desired.conflict = mk_conflict("02:00:00:00:00:09").map(Box::new);
         let mut claim = desired.patch(&Observed::default()).expect("the status differs");
         claim["apiVersion"] = json!("ferrolb.io/v1alpha1");
         claim["kind"] = json!("AddressClaim");

@@ -144,7 +144,7 @@ impl Reporter {
             .reported
             .get(&vip)
             .filter(|before| before.diagnosis.is_none());
-        let conflict_before = reported.and_then(|before| before.conflict.as_ref());
+        let conflict_before = reported.and_then(|before| before.conflict.as_deref());
         let now = timestamp(&Time(context.wall));
         // `since` is the time of the last move. A new epoch does not reset it, because an owner can raise its epoch
         // without a move.
@@ -160,7 +160,7 @@ impl Reporter {
             since,
             last_move,
             // `begin` sets the transition time, and keeps the earlier one if the conflict continues.
-            conflict: conflict.map(|conflict| conflict.begin(conflict_before, now)),
+            conflict: conflict.map(|conflict| Box::new(conflict.begin(conflict_before, now))),
             conflicting_host: host,
             diagnosis: None,
         }
@@ -202,7 +202,7 @@ fn owner(vip: IpAddr, on: &SmallSet<IfIndex>, node: &NodeName, interfaces: &Inte
     Owner {
         node: node.clone(),
         interfaces: known.iter().map(|interface| interface.name.clone()).collect(),
-        mac: known.first().map(|interface| interface.mac.to_string()),
+        mac: known.first().map(|interface| interface.mac),
         subnet: subnet::smallest(subnets.copied(), vip),
     }
 }
