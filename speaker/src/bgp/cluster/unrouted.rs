@@ -11,8 +11,6 @@ use std::time::Duration;
 use ferrolb_core::bgp::plan::{Planner, Speakers};
 use ferrolb_core::k8s::condition::Condition;
 use ferrolb_core::placement::cluster_state::ClaimInfo;
-use ferrolb_core::reason::Unannounced;
-use ferrolb_core::time::Timestamp;
 use ferrolb_crds::convert::time::timestamp;
 use ferrolb_runtime::clock;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -23,18 +21,9 @@ use crate::bgp::Snapshot;
 /// How long a reason must hold, so that a speaker's restart causes no condition.
 pub(super) const DELAY: Duration = Duration::from_secs(5);
 
-/// The addresses that no speaker advertises.
+/// The addresses that no speaker advertises, and when each condition is due.
 #[derive(Default)]
-pub(super) struct Unrouted(BTreeMap<IpAddr, Diagnosis>);
-
-struct Diagnosis {
-    reason: Unannounced,
-    since: Timestamp,
-    due: Instant,
-    /// Built only once it is due. While a session starts, every address is briefly without a route, and a message for
-    /// each would need more memory than the routes.
-    condition: Option<Arc<Condition>>,
-}
+pub(super) struct Unrouted(BTreeMap<IpAddr, (Instant, Arc<Condition>)>);
 
 impl Unrouted {
     /// Diagnoses the claims that match `is_wanted`. A claim whose reason is unchanged keeps its due time.
@@ -55,27 +44,24 @@ impl Unrouted {
             let Some(reason) = planner.unannounced(*vip) else {
                 continue;
             };
-            let known = previous.remove(vip).filter(|known| known.reason == reason);
-            let mut diagnosis = known.unwrap_or_else(|| Diagnosis {
-                reason,
-                since: timestamp(&Time(clock::timestamp())),
-                due: Instant::now() + DELAY,
-                condition: None,
-            });
-            if diagnosis.condition.is_none() && diagnosis.due <= Instant::now() {
+            let known = previous
+                .remove(vip)
+                .filter(|(_, known)| known.reason == reason.as_str());
+            let entry = known.unwrap_or_else(|| {
                 let condition = Condition::new(false, reason.as_str(), reason.message(*vip, &claim.pool));
+                let since = timestamp(&Time(clock::timestamp()));
                 // `begin` sets the condition's transition time.
-                diagnosis.condition = Some(condition.begin(None, diagnosis.since).into());
-            }
-            self.0.insert(*vip, diagnosis);
+                (Instant::now() + DELAY, condition.begin(None, since).into())
+            });
+            self.0.insert(*vip, entry);
         }
     }
 
     /// Adds the due conditions to the pending writes in `conditions`, where `None` means a removal. A claim whose
     /// condition is not due yet gets no write at all.
     pub(super) fn amend(&self, conditions: &mut BTreeMap<IpAddr, Option<Arc<Condition>>>) {
-        for (vip, diagnosis) in &self.0 {
-            if let Some(condition) = &diagnosis.condition {
+        for (vip, (due, condition)) in &self.0 {
+            if *due <= Instant::now() {
                 conditions.insert(*vip, Some(Arc::clone(condition)));
             } else {
                 conditions.remove(vip);
