@@ -8,36 +8,48 @@ use anyhow::{Result, ensure};
 use k8s_openapi::jiff::Timestamp;
 use tokio::time::sleep;
 
-use super::cable::request;
+use super::cable::{Links, request};
 use super::log_lines;
+use crate::bench::baseline::{self, EVENT_BUDGET, Pair};
 use crate::bench::percentile;
 use crate::bench::table::Table;
-use crate::lab::frames::FramePort;
-use crate::lab::node::Node;
 use crate::lab::{clock, eventually};
 
 /// The number of conflicts, and the interval between them.
 const SAMPLES: usize = 100;
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Causes a conflict on each VIP in turn. Does nothing if there are too few VIPs for a p99.
-pub(super) async fn measure(
-    table: &mut Table,
-    port: &FramePort,
-    node: &Node,
-    vips: &[Ipv4Addr],
-) -> Result<()> {
-    if vips.len() < SAMPLES {
+/// Each pair needs [`SAMPLES`] VIPs that have no conflict yet.
+const PAIRS: usize = 9;
+
+/// The speaker's work for a conflict grows with its VIPs. With few, the latency has an absolute budget. With many, it
+/// depends on the processor, and is compared with the baseline's. Does nothing if there are too few VIPs for a p99.
+pub(super) async fn measure(table: &mut Table, links: &Pair<Links<'_>>, vips: &[Ipv4Addr]) -> Result<()> {
+    let what = format!("{} VIPs: conflict detection, p99", vips.len());
+    if vips.len() < PAIRS * SAMPLES {
+        if let Some(batch) = vips.get(..SAMPLES) {
+            table.row(what, p99_millis(&links.current, batch).await?, "ms", Some(100.0));
+        }
         return Ok(());
     }
+    let mut pairs = Vec::new();
+    for (round, batch) in vips.chunks(SAMPLES).take(PAIRS).enumerate() {
+        let sample = async |version| p99_millis(links.of(version), batch).await;
+        pairs.push(Pair::in_turn(round, sample).await?);
+    }
+    baseline::judge(table, &what, "ms", pairs, EVENT_BUDGET)
+}
+
+/// Causes a conflict on each VIP in turn.
+async fn p99_millis(links: &Links<'_>, vips: &[Ipv4Addr]) -> Result<f64> {
     let mut sent_at = BTreeMap::new();
-    for vip in vips.iter().take(SAMPLES) {
+    for vip in vips {
         sent_at.insert(IpAddr::from(*vip), Timestamp::try_from(clock::wall_clock())?);
-        port.send(&request(*vip, *vip))?;
+        links.to_owner.send(&request(*vip, *vip))?;
         sleep(PAUSE).await;
     }
     let mut latencies = eventually(Duration::from_secs(10), "every conflict is logged", async || {
-        let lines = log_lines(node, "address_conflict")?;
+        let lines = log_lines(links.owner, "address_conflict")?;
         let latencies: Vec<_> = lines
             .iter()
             .filter_map(|line| {
@@ -55,11 +67,5 @@ pub(super) async fn measure(
     })
     .await?;
     latencies.sort_unstable();
-    table.row(
-        format!("{} VIPs: conflict detection, p99", vips.len()),
-        percentile(&latencies, 99)?.as_secs_f64() * 1e3,
-        "ms",
-        Some(100.0),
-    );
-    Ok(())
+    Ok(percentile(&latencies, 99)?.as_secs_f64() * 1e3)
 }

@@ -38,7 +38,7 @@ pub(super) async fn measure(table: &mut Table, count: u16, rounds: u32) -> Resul
     measure_rate(table, &links, &vips).await?;
     let vips: Vec<_> = vips.into_iter().filter_map(v4).collect();
     unrelated::measure(table, &links, &vips).await?;
-    conflicts::measure(table, &links.current.to_owner, node, &vips).await
+    conflicts::measure(table, &links, &vips).await
 }
 
 fn open_links(lab: &Lab) -> Result<Links<'_>> {
