@@ -30,8 +30,9 @@ pub struct Launch {
     pub arguments: Vec<OsString>,
     /// Variables added to the inherited environment.
     pub environment: Vec<(String, OsString)>,
-    /// Whether it gets a CPU before the control planes and the other tests. Ignored in a guest.
-    pub has_priority: bool,
+    /// Its nice value. From -1 to -20, it gets a CPU ever sooner than the control planes and the other tests. Ignored in
+    /// a guest.
+    pub nice: i8,
 }
 
 /// A running process. Dropping it kills it.
@@ -51,7 +52,7 @@ impl Launch {
             program: program.into(),
             arguments: Vec::new(),
             environment: Vec::new(),
-            has_priority: false,
+            nice: 0,
         }
     }
 
@@ -108,9 +109,11 @@ impl Launch {
             command.args(variables.map(|(name, value)| format!("{name}={}", value.display())));
             command.arg(&self.program);
         } else {
-            if self.has_priority {
+            if self.nice != 0 {
                 command = Command::new("nice");
-                command.arg("--adjustment=-20").arg(&self.program);
+                command
+                    .arg(format!("--adjustment={}", self.nice))
+                    .arg(&self.program);
             } else {
                 command = Command::new(&self.program);
             }

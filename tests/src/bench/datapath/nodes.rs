@@ -1,16 +1,18 @@
 //! Measures what must not grow with the cluster. Each node runs a speaker and a proxy, and no kube-proxy.
 
 use std::io::{BufRead, BufReader, Write};
+use std::iter::zip;
 use std::net::{SocketAddr, TcpStream};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use tokio::task::block_in_place;
 use tokio::time::sleep;
 
 use super::announced::{DNS, ECHO, HTTP, POOL, Service};
 use super::{median, switch};
-use crate::bench::baseline::{self, EVENT_BUDGET, Version};
+use crate::bench::baseline::{self, EVENT_BUDGET, Pair, Version};
 use crate::bench::table::Table;
 use crate::lab::traffic::{Log, Rate, Traffic};
 use crate::lab::{APP_PORT, Lab, clock, eventually, product};
@@ -25,8 +27,11 @@ const LARGEST_UNSATURATED: u8 = 10;
 /// Beyond this size, the outage measures only the machine, and has no budget.
 const LARGEST_COMPARED: u8 = 40;
 
-/// Each sample of the outage needs a new cluster.
-const PAIRS: usize = 3;
+/// Two such clusters do not fit on a small machine, so the versions take turns with this many clusters each.
+const CLUSTERS: usize = 2;
+
+/// In each compared cluster. Single outages on saturated cores differ by a factor of two or more.
+const DEATHS: usize = 8;
 
 const OWNER: &str = "n1";
 
@@ -55,7 +60,7 @@ struct Cluster<'a> {
 struct Sample {
     /// Per second and node.
     idle_frames: f64,
-    outage_millis: f64,
+    outage_millis: Vec<f64>,
 }
 
 pub(super) async fn measure(table: &mut Table, sizes: &[u8]) -> Result<()> {
@@ -77,34 +82,43 @@ async fn measure_size(table: &mut Table, size: u8) -> Result<f64> {
     let what = format!("{size} nodes: outage when an owner with a pod dies");
     let is_saturated = size > LARGEST_UNSATURATED;
     if !is_saturated || size > LARGEST_COMPARED {
-        let sample = run_cluster(table, size, Version::Current).await?;
-        table.row(what, sample.outage_millis, "ms", (!is_saturated).then_some(500.0));
+        let sample = run_cluster(table, size, Version::Current, 1).await?;
+        let outage = median(sample.outage_millis)?;
+        table.row(what, outage, "ms", (!is_saturated).then_some(500.0));
         return Ok(sample.idle_frames);
     }
-    let samples = baseline::alternate(&what, PAIRS, async |version| match version {
-        Version::Current => run_cluster(table, size, version).await,
-        Version::Baseline => run_cluster(&mut Table::default(), size, version).await,
+    let samples = baseline::alternate(&what, CLUSTERS, async |version| match version {
+        Version::Current => run_cluster(table, size, version, DEATHS).await,
+        Version::Baseline => run_cluster(&mut Table::default(), size, version, DEATHS).await,
     })
     .await?;
-    let outages = samples.iter().map(|pair| pair.map(|sample| sample.outage_millis));
+    let outages = samples
+        .iter()
+        .flat_map(|pair| zip(&pair.current.outage_millis, &pair.baseline.outage_millis))
+        .map(|(&current, &baseline)| Pair { current, baseline });
     baseline::judge(table, &what, "ms", outages, EVENT_BUDGET)?;
     median(samples.iter().map(|pair| pair.current.idle_frames))
 }
 
 /// Also adds the rows that count frames and queries.
-async fn run_cluster(table: &mut Table, size: u8, version: Version) -> Result<Sample> {
+async fn run_cluster(table: &mut Table, size: u8, version: Version, deaths: usize) -> Result<Sample> {
     println!("{version:?}: a cluster of {size} nodes.");
     let builder = Lab::builder().bare_nodes(size).pool(&[POOL]);
     let lab = builder
         .controllers(1, &[])
         .start_with(version.artifacts()?)
         .await?;
+    let newest = format!("n{size}");
     // The proxies start first. Beside dozens of joining speakers, their watches would time out on a small machine.
     lab.start_datapath(&[]).await?;
     for node in lab.nodes() {
         let mut speaker = product::speaker(lab.home(), node, &[])?;
-        // Real nodes have their own CPUs. Here all proxies react to a failure at once, and can starve the new owner.
-        speaker.has_priority = size > LARGEST_UNSATURATED;
+        // Real nodes have their own CPUs. Here all proxies and speakers react to a failure at once. They can starve the
+        // candidates for the VIP, two of which then announce it for longer than the packet oracle allows.
+        if size > LARGEST_UNSATURATED {
+            let is_candidate = HOSTS.contains(&node.name().as_str()) || node.name() == newest;
+            speaker.nice = if is_candidate { -20 } else { -10 };
+        }
         node.launch_speaker(speaker)?;
         sleep(STAGGER).await;
     }
@@ -114,13 +128,20 @@ async fn run_cluster(table: &mut Table, size: u8, version: Version) -> Result<Sa
     let cluster = Cluster {
         lab: &lab,
         service: Service::create(&lab, "bench", "Cluster", [APP_PORT; 2]).await?,
-        newest: &format!("n{size}"),
+        newest: &newest,
     };
     let idle_frames = cluster.measure_two_pods(table).await?;
     let frames = cluster.frames_after_scale_up().await?;
     let what = format!("packet of the worst of {CONNECTIONS} connections after a scale-up");
     table.row(cluster.label(&what), frames, "frames", FRAMES);
-    let outage_millis = cluster.outage().await?.as_secs_f64() * 1e3;
+    let mut outage_millis = Vec::new();
+    for death in 0..deaths {
+        if death > 0 {
+            cluster.restore_owner().await?;
+        }
+        outage_millis.push(cluster.outage().await?.as_secs_f64() * 1e3);
+    }
+    println!("{version:?}: outages of {outage_millis:.0?} ms.");
     // A lab panics when it is dropped if its packet oracle finds a violation.
     if version == Version::Baseline && catch_unwind(AssertUnwindSafe(|| drop(lab))).is_err() {
         println!("That violation is the baseline's, so it is no regression.");
@@ -165,8 +186,9 @@ impl Cluster<'_> {
     }
 
     async fn frames_after_scale_up(&self) -> Result<f64> {
-        let mut hosts = Vec::from_iter(HOSTS.into_iter().take(self.lab.nodes().len() - 1));
-        self.place(&hosts).await?;
+        let hosts = self.hosts();
+        let (_newest, older) = hosts.split_last().context("no hosts")?;
+        self.place(older).await?;
         let server = SocketAddr::new(self.service.vip, HTTP);
         let connect = |_| Ok(TcpStream::connect_timeout(&server, TIMEOUT)?);
         let connections: Vec<_> = self
@@ -175,7 +197,6 @@ impl Cluster<'_> {
             .netns()
             .run(|| (0..CONNECTIONS).map(connect).collect())?;
         connections.iter().try_for_each(request)?;
-        hosts.push(self.newest);
         self.place(&hosts).await?;
         switch::frames_per_packet(self.lab, "tcp", || connections.iter().try_for_each(request)).await
     }
@@ -206,6 +227,22 @@ impl Cluster<'_> {
             .map(|attempt| attempt.started)
             .find(|started| *started > failed);
         Ok(recovered.context("the client has stalled")? - cut)
+    }
+
+    /// Boots the owner after [`Self::outage`], and gives it the VIP again.
+    async fn restore_owner(&self) -> Result<()> {
+        let owner = self.lab.node(OWNER)?;
+        block_in_place(|| owner.boot())?;
+        owner.wait_speaker_ready().await?;
+        self.place(&self.hosts()).await?;
+        sleep(CALM).await;
+        Ok(())
+    }
+
+    /// The nodes that have a pod after the scale-up. The newest is the last.
+    fn hosts(&self) -> Vec<&str> {
+        let older = HOSTS.into_iter().take(self.lab.nodes().len() - 1);
+        older.chain([self.newest]).collect()
     }
 
     async fn place(&self, nodes: &[&str]) -> Result<()> {
