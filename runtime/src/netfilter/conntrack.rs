@@ -12,8 +12,8 @@ use netlink_packet_netfilter::conntrack::{
 
 use super::{Family, Socket};
 
-/// The attribute with an entry's ID, a hash of its tuple and its place in memory. A later entry with the same tuple
-/// has another ID only if the kernel does not reuse that place, and it usually does.
+/// The attribute with an entry's ID, a hash of its tuple and its place in memory. The kernel often reuses that place,
+/// so a later entry with the same tuple can have the same ID.
 const CTA_ID: u16 = 12;
 
 /// Values of `enum tcp_conntrack`.
@@ -42,8 +42,9 @@ pub struct Entry {
 /// Deletes the matching entries. It reads the whole table, which can be slow.
 ///
 /// The kernel sends the table in batches, so an entry may be many milliseconds old when `matches` sees it. A client can
-/// meanwhile have opened a new TCP connection from the same port, which a deletion would break. Such entries are
-/// therefore read and matched again just before they are deleted.
+/// meanwhile have opened a new TCP connection from the same port, which a deletion would break. Each matching TCP
+/// entry is therefore read and matched again just before it is deleted. The race remains between those two system
+/// calls, because the kernel cannot make a deletion depend on the TCP state.
 pub fn delete(family: Family, matches: impl Fn(&Entry) -> bool) -> io::Result<()> {
     // A second socket deletes each entry during the dump, so that the matches need not be collected in memory.
     let reader = Socket::open(family.into())?;

@@ -30,8 +30,7 @@ pub struct Launch {
     pub arguments: Vec<OsString>,
     /// Variables added to the inherited environment.
     pub environment: Vec<(String, OsString)>,
-    /// Its nice value. From -1 to -20, it gets a CPU ever sooner than the control planes and the other tests. Ignored in
-    /// a guest.
+    /// Its nice value. A negative one gives it priority over the control planes and the other tests. Ignored in a guest.
     pub nice: i8,
 }
 
