@@ -40,8 +40,6 @@ pub(super) fn trim(component: Launch) -> Launch {
 /// Lets a process on the path of a time limit run as if its node had CPUs of its own. The default suite saturates the
 /// machine with unoptimized code, which would otherwise delay the process for hundreds of milliseconds.
 pub(super) fn prioritize(mut launch: Launch) -> Launch {
-    if is_requested() {
-        launch.nice = -20;
-    }
+    launch.has_priority |= is_requested();
     launch
 }

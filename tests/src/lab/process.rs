@@ -30,8 +30,8 @@ pub struct Launch {
     pub arguments: Vec<OsString>,
     /// Variables added to the inherited environment.
     pub environment: Vec<(String, OsString)>,
-    /// Its nice value. A negative one gives it priority over the control planes and the other tests. Ignored in a guest.
-    pub nice: i8,
+    /// Whether it gets a CPU before the control planes and the other tests. Ignored in a guest.
+    pub has_priority: bool,
 }
 
 /// A running process. Dropping it kills it.
@@ -51,7 +51,7 @@ impl Launch {
             program: program.into(),
             arguments: Vec::new(),
             environment: Vec::new(),
-            nice: 0,
+            has_priority: false,
         }
     }
 
@@ -108,11 +108,9 @@ impl Launch {
             command.args(variables.map(|(name, value)| format!("{name}={}", value.display())));
             command.arg(&self.program);
         } else {
-            if self.nice != 0 {
+            if self.has_priority {
                 command = Command::new("nice");
-                command
-                    .arg(format!("--adjustment={}", self.nice))
-                    .arg(&self.program);
+                command.arg("--adjustment=-20").arg(&self.program);
             } else {
                 command = Command::new(&self.program);
             }

@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::iter::zip;
+use std::mem;
 use std::net::{SocketAddr, TcpStream};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -14,6 +15,7 @@ use super::announced::{DNS, ECHO, HTTP, POOL, Service};
 use super::{median, switch};
 use crate::bench::baseline::{self, EVENT_BUDGET, Pair, Version};
 use crate::bench::table::Table;
+use crate::lab::process::Launch;
 use crate::lab::traffic::{Log, Rate, Traffic};
 use crate::lab::{APP_PORT, Lab, clock, eventually, product};
 use crate::timeouts::SETTLING;
@@ -116,8 +118,11 @@ async fn run_cluster(table: &mut Table, size: u8, version: Version, deaths: usiz
         // Real nodes have their own CPUs. Here all proxies and speakers react to a failure at once. They can starve the
         // candidates for the VIP, two of which then announce it for longer than the packet oracle allows.
         if size > LARGEST_UNSATURATED {
+            speaker.has_priority = true;
             let is_candidate = HOSTS.contains(&node.name().as_str()) || node.name() == newest;
-            speaker.nice = if is_candidate { -20 } else { -10 };
+            if !is_candidate {
+                speaker = lower_priority(speaker);
+            }
         }
         node.launch_speaker(speaker)?;
         sleep(STAGGER).await;
@@ -150,6 +155,14 @@ async fn run_cluster(table: &mut Table, size: u8, version: Version, deaths: usiz
         idle_frames,
         outage_millis,
     })
+}
+
+/// Adds 10 to the nice value. A process with priority then ranks below the others with it, and above all the rest.
+fn lower_priority(mut launch: Launch) -> Launch {
+    let program = mem::replace(&mut launch.program, "nice".into());
+    let prefix = ["--adjustment=10".into(), program.into()];
+    launch.arguments.splice(..0, prefix);
+    launch
 }
 
 impl Cluster<'_> {
