@@ -10,7 +10,7 @@ use ferrolb_tests::lab::guest::Arch;
 use ferrolb_tests::lab::host::Host;
 use ferrolb_tests::lab::kube_proxy::ProxyMode;
 use ferrolb_tests::lab::netns::Netns;
-use ferrolb_tests::lab::{Lab, VIPS, eventually};
+use ferrolb_tests::lab::{Lab, VIPS, eventually, http};
 use ferrolb_tests::timeouts::{EMULATED, SETTLING};
 use serde_json::json;
 
@@ -91,13 +91,16 @@ impl Site {
         let lab = &self.lab;
         let mut flags = vec!["--failover-profile=relaxed"];
         flags.extend(has_datapath.then_some("--proxy-health-url=http://127.0.0.1:7983/readyz"));
-        lab.launch_speakers(&flags)?;
         for node in lab.nodes() {
             lab.run_app("web", &[&node.name()]).await?;
             if has_datapath {
                 node.start_datapath()?;
             }
         }
+        if has_datapath {
+            self.wait_proxies_ready().await?;
+        }
+        lab.launch_speakers(&flags)?;
         for node in lab.nodes() {
             let name = node.name();
             eventually(self.timeout, "the speaker runs", || {
@@ -110,6 +113,20 @@ impl Site {
         self.create_service("lan").await?;
         self.set_gateways(&[]).await?;
         self.create_service("dmz").await
+    }
+
+    /// A speaker that finds its proxy unready reports `ProxyUnhealthy` for 10 s, which the tests would find in `doctor`.
+    async fn wait_proxies_ready(&self) -> Result<()> {
+        for node in self.lab.nodes() {
+            eventually(self.timeout, "the proxy is ready", async || {
+                let server = (Ipv4Addr::LOCALHOST, 7983).into();
+                let answer = http::request(&node.netns()?, "GET", server, "/readyz").await?;
+                ensure!(answer.status == 200, "{}", answer.body);
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     async fn create_service(&self, name: &str) -> Result<()> {
