@@ -28,6 +28,9 @@ const TABLE: [(Disturbance<'_>, u64); 8] = [
 
 const PROTOCOLS: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
 
+/// A flow's node sends the first notice with the first datagram after 1 s.
+const FIRST_NOTICE: Duration = Duration::from_secs(2);
+
 mod full {
     use super::*;
 
@@ -134,6 +137,11 @@ async fn check(nodes: u8) -> Result<()> {
             Held::open(&client, &vips, &PROTOCOLS),
             Held::open(&client, &twin_vips, &PROTOCOLS)
         )?;
+        // A node that is cut off takes the VIPs, and can get a few packets when it returns. It then hears no peer yet,
+        // so it takes an unknown UDP flow as new. Only the entry node knows a flow before its first notice.
+        if matches!(disturbance, SilentNode("n2") | SilentSwitch) {
+            sleep(FIRST_NOTICE).await;
+        }
         disturbance
             .inflict(stage.lab(), Duration::from_secs(seconds))
             .await?;
