@@ -10,7 +10,7 @@ use ferrolb_tests::lab::guest::Arch;
 use ferrolb_tests::lab::host::Host;
 use ferrolb_tests::lab::kube_proxy::ProxyMode;
 use ferrolb_tests::lab::netns::Netns;
-use ferrolb_tests::lab::{Lab, VIPS, eventually, http};
+use ferrolb_tests::lab::{Lab, VIPS, eventually};
 use ferrolb_tests::timeouts::{EMULATED, SETTLING};
 use serde_json::json;
 
@@ -29,6 +29,8 @@ const FILTER: &str = "table inet filter { chain forward { type filter hook forwa
     iifname != vlan30 ip6 saddr 2001:db8:2::/64 drop
     ct state invalid drop
 }; }";
+
+const PROXY_HEALTH_URL: &str = "http://127.0.0.1:7983/readyz";
 
 pub(super) struct Site {
     pub(super) timeout: Duration,
@@ -89,8 +91,9 @@ impl Site {
     /// Creates a Service on each network, with a pod on every node. Both pools prefer `n1`.
     pub(super) async fn start_ferrolb(&self, has_datapath: bool) -> Result<()> {
         let lab = &self.lab;
+        let health_flag = format!("--proxy-health-url={PROXY_HEALTH_URL}");
         let mut flags = vec!["--failover-profile=relaxed"];
-        flags.extend(has_datapath.then_some("--proxy-health-url=http://127.0.0.1:7983/readyz"));
+        flags.extend(has_datapath.then_some(health_flag.as_str()));
         for node in lab.nodes() {
             lab.run_app("web", &[&node.name()]).await?;
             if has_datapath {
@@ -117,12 +120,19 @@ impl Site {
 
     /// A speaker that finds its proxy unready reports `ProxyUnhealthy` for 10 s, which the tests would find in `doctor`.
     async fn wait_proxies_ready(&self) -> Result<()> {
+        // The lab's own HTTP client cannot enter a guest.
+        let request = [
+            "-q",
+            "--noproxy",
+            "*",
+            "--fail",
+            "--max-time",
+            "5",
+            PROXY_HEALTH_URL,
+        ];
         for node in self.lab.nodes() {
             eventually(self.timeout, "the proxy is ready", async || {
-                let server = (Ipv4Addr::LOCALHOST, 7983).into();
-                let answer = http::request(&node.netns()?, "GET", server, "/readyz").await?;
-                ensure!(answer.status == 200, "{}", answer.body);
-                Ok(())
+                node.exec("curl", &request)
             })
             .await?;
         }
