@@ -28,7 +28,8 @@ const TABLE: [(Disturbance<'_>, u64); 8] = [
 
 const PROTOCOLS: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
 
-/// A flow's node sends the first notice with the first datagram after 1 s.
+/// A flow's node sends the first notice with the first datagram after 1 s. The sessions pause for 300 ms between
+/// datagrams, and the rest is for a busy machine.
 const FIRST_NOTICE: Duration = Duration::from_secs(2);
 
 mod full {
