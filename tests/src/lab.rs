@@ -1,10 +1,13 @@
 //! Runs a Kubernetes cluster and its clients in network namespaces. Start with [`Lab::builder`], which can
 //! also deploy FerroLB and a Service. `tests/tests/e2e/lab/ownership/patterns.rs` is a short test to copy.
 //!
-//! A lab is removed when it is dropped, or when its process panics or is killed (`reaper.rs`).
+//! A lab is removed when it is dropped, or when its process panics or is killed ([`reaper`]).
 //!
 //! *Process* nodes run kube-proxy and FerroLB directly in the node's namespace, so they start quickly and are easy
 //! to freeze, kill and inspect. *Pod* nodes run a real kubelet and containerd, for the chart and the images.
+//!
+//! The source is grouped by feature in private modules. Their public children are exported here, so a test imports
+//! `lab::netns` whichever folder holds it.
 
 use std::ffi::OsStr;
 use std::ops::Deref;
@@ -16,75 +19,45 @@ use anyhow::{Context, Result, bail};
 
 use self::artifacts::Artifacts;
 use self::base::Base;
-use self::control_plane::{ApiServer, ControlPlane};
 use self::description::Description;
+use self::ferrolb::setup::Setup;
 use self::guest::Arch;
 use self::host::Host;
 use self::kube_proxy::ProxyMode;
+use self::kubernetes::control_plane::{self, ApiServer, ControlPlane};
 use self::network::{Lan, MAX_NODES, NodeAddresses};
 use self::node::{Node, NodeKind, Site};
+use self::nodes::timers::Timers;
 use self::product::Controller;
-use self::setup::Setup;
-use self::timers::Timers;
 use crate::chart;
 use crate::oracle::Oracle;
 
-pub mod agent;
-mod app;
-pub mod artifacts;
-pub mod base;
-pub mod caller;
-mod cgroups;
-pub mod claims;
+mod clients;
 pub mod clock;
-mod control_plane;
-pub mod description;
-mod etcd;
 mod eventually;
-mod faults;
-pub mod frames;
-pub mod guest;
+mod ferrolb;
 pub mod ha;
-pub mod home;
-pub mod host;
-pub mod http;
-pub mod keepalived;
-pub mod kube_proxy;
 pub mod kubeadm;
-pub(crate) mod lean;
-mod machine;
-pub(crate) mod neighbor;
-pub mod netns;
-pub mod network;
-pub mod node;
-pub mod node_init;
-mod node_states;
-pub mod objects;
-pub mod owner_fault;
-mod owners;
-mod pod_node;
-pub mod prober;
+mod kubernetes;
+mod lifecycle;
+mod nodes;
 pub mod process;
-pub mod product;
-pub mod reaper;
-pub mod registry;
-pub mod replay;
-mod setup;
-mod shared;
-mod speaker_state;
-pub mod ssh;
-pub mod teardown;
-mod timers;
-pub mod traffic;
-mod workload;
-pub mod writes;
+mod wire;
 
-pub(crate) use self::app::APP_PORT;
+pub(crate) use self::clients::neighbor;
+pub use self::clients::{caller, host, http, prober, traffic};
 pub use self::eventually::{as_soon_as, eventually, throughout};
-pub use self::owners::Owned;
-pub use self::setup::{VIPS, WEB};
-pub use self::shared::SharedLab;
-pub use self::speaker_state::Held;
+pub use self::ferrolb::owners::Owned;
+pub use self::ferrolb::setup::{VIPS, WEB};
+pub use self::ferrolb::speaker_state::Held;
+pub use self::ferrolb::{claims, objects, owner_fault, product};
+pub use self::kubernetes::{registry, writes};
+pub(crate) use self::lifecycle::lean;
+pub use self::lifecycle::shared::SharedLab;
+pub use self::lifecycle::{artifacts, base, description, home, reaper, teardown};
+pub(crate) use self::nodes::app::APP_PORT;
+pub use self::nodes::{agent, guest, kube_proxy, node, node_init, ssh};
+pub use self::wire::{frames, keepalived, netns, network, replay};
 
 /// Configures a lab.
 #[derive(Clone, Debug, Default)]

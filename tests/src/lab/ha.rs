@@ -20,11 +20,12 @@ pub use self::services::Services;
 pub use self::unit::Unit;
 use super::artifacts::Artifacts;
 use super::base::Base;
-use super::control_plane::{API_SERVER_NAMES, START};
 use super::home::Home;
+use super::kubernetes::control_plane::{API_SERVER_NAMES, START};
 use super::netns::{self, Netns};
 use super::network::{Lan, NodeAddresses};
-use super::{eventually, faults, product};
+use super::wire::faults;
+use super::{eventually, product};
 
 mod client;
 mod etcd;

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
 use super::{HaLab, HaNode};
-use crate::lab::etcd::ETCD;
+use crate::lab::kubernetes::etcd::ETCD;
 use crate::lab::{eventually, http};
 use crate::timeouts::RECONCILE;
 

@@ -7,14 +7,15 @@ use ferrolb_crds::control_plane::NAME;
 use parking_lot::Mutex;
 
 use super::{NODES, Services, Unit, VIP4, VIP6, VIPS, addresses};
-use crate::lab::app::AppPod;
 use crate::lab::artifacts::Artifacts;
 use crate::lab::home::Home;
+use crate::lab::kubernetes::control_plane;
 use crate::lab::netns::Netns;
 use crate::lab::network::{Lan, LanHost, NodeAddresses};
 use crate::lab::node::NodeKind;
+use crate::lab::nodes::app::AppPod;
+use crate::lab::nodes::machine;
 use crate::lab::process::{Launch, Process};
-use crate::lab::{control_plane, machine};
 
 /// The capabilities of the program's pod, as `setpriv` takes them.
 const CAPABILITIES: &str = "+net_raw,+net_admin,+ipc_lock";

@@ -13,12 +13,12 @@ use crate::lab::artifacts::Artifacts;
 use crate::lab::eventually;
 use crate::lab::home::Home;
 use crate::lab::kube_proxy::{self, ProxyMode};
-use crate::lab::machine::Machine;
 use crate::lab::netns::Netns;
 use crate::lab::network::{Lan, LanHost, NodeAddresses};
-use crate::lab::pod_node::PodNode;
+use crate::lab::nodes::machine::Machine;
+use crate::lab::nodes::pod_node::PodNode;
+use crate::lab::nodes::timers::Timers;
 use crate::lab::process::{Launch, Process};
-use crate::lab::timers::Timers;
 
 /// How long containerd may take to start and import the images.
 const BOOT: Duration = Duration::from_secs(180);
