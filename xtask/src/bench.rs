@@ -5,10 +5,10 @@ use std::ffi::OsString;
 use anyhow::Result;
 use clap::ValueEnum;
 
-use crate::artifacts::{Artifacts, Kubernetes, debian};
-use crate::binaries::{self, Profile};
 use crate::lab;
-use crate::release::Release;
+use crate::lab::artifacts::{Artifacts, Kubernetes, debian};
+use crate::packaging::binaries::{self, Profile};
+use crate::release::history::Release;
 use crate::workspace::Workspace;
 
 /// Run a benchmark and compare the results with their budgets.

@@ -6,6 +6,7 @@ mod containerd;
 mod delivery;
 mod nodes;
 mod pool;
+pub(crate) mod push;
 mod rollout;
 mod ssh;
 
@@ -13,10 +14,10 @@ use anyhow::{Context, Result, ensure};
 
 use self::cluster::{Cluster, Node};
 use self::delivery::Delivery;
-use crate::binaries::{self, SHIPPED};
-use crate::chart::{self, NAMESPACE, Values};
+use crate::packaging::binaries::{self, SHIPPED};
+use crate::packaging::chart::{self, NAMESPACE, Values};
+use crate::packaging::registry::{self, Registry};
 use crate::process;
-use crate::registry::{self, Registry};
 use crate::workspace::Workspace;
 
 /// Build for the nodes, deliver the images, and install or upgrade FerroLB in the current kubectl context.

@@ -1,14 +1,19 @@
-//! Runs `ferrolb-lab`, which implements `demo`, `cluster` and `bench`.
+//! Prepares and runs `ferrolb-lab`, which implements `demo`, `cluster` and `bench`.
 //!
 //! xtask prepares the artifacts and then calls `exec`, so that Ctrl-C reaches the process that cleans up.
+
+pub(crate) mod artifacts;
+pub(crate) mod cluster;
+pub(crate) mod demo;
+pub(crate) mod preflight;
 
 use std::ffi::OsString;
 use std::process::Command;
 
 use anyhow::Result;
 
-use crate::artifacts::{Artifacts, Kubernetes};
-use crate::binaries::{self, Profile};
+use self::artifacts::{Artifacts, Kubernetes};
+use crate::packaging::binaries::{self, Profile};
 use crate::process;
 use crate::workspace::Workspace;
 

@@ -1,4 +1,7 @@
-//! Developer commands, one module each. They share `workspace` for paths and `process` for running programs.
+//! `cargo xtask`: the installer for source builds, and the developer commands.
+//!
+//! Users run only `install`, which builds on `packaging`. The other commands are for developers. All modules share
+//! `workspace` for paths, `process` for running programs and `tools` for pinned programs.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "command-line output")]
 
@@ -7,36 +10,23 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 
+use crate::checks::{ci, fuzz, lint, mutants};
+use crate::generate::{crds, docs};
+use crate::install::push;
+use crate::lab::{cluster, demo};
+use crate::packaging::image;
+use crate::release::{compat, dist, rehearse};
 use crate::workspace::Workspace;
 
-mod arch;
-mod artifacts;
 mod bench;
-mod binaries;
-mod chart;
-mod ci;
-mod cluster;
-mod compat;
-mod conda;
-mod crds;
-mod demo;
-mod digest;
-mod dist;
-mod docs;
-mod fuzz;
-mod image;
+mod checks;
+mod generate;
 mod install;
 mod lab;
-mod lint;
-mod mutants;
-mod preflight;
+mod packaging;
 mod process;
-mod push;
-mod registry;
-mod rehearse;
 mod release;
 mod test;
-mod toolchain;
 mod tools;
 mod workspace;
 

@@ -7,11 +7,13 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use self::tier::Tier;
-use crate::artifacts::{Artifacts, Kubernetes, debian};
-use crate::binaries::{self, Profile};
-use crate::release::Release;
+use crate::lab::artifacts::{Artifacts, Kubernetes, debian};
+use crate::lab::preflight;
+use crate::packaging::binaries::{self, Profile};
+use crate::release::compat;
+use crate::release::history::Release;
 use crate::workspace::Workspace;
-use crate::{compat, preflight, process, tools};
+use crate::{process, tools};
 
 mod moved;
 mod tier;

@@ -1,11 +1,13 @@
 //! Cargo plugins and other tools at pinned versions, installed into the cache on first use.
 
+pub(crate) mod conda;
+
 use std::path::PathBuf;
 
 use anyhow::Result;
 
+use crate::process;
 use crate::workspace::Workspace;
-use crate::{conda, process};
 
 /// A tool whose crate, conda-forge package and binary have the same name.
 pub(crate) struct Tool {

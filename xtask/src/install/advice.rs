@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 use super::Args;
-use crate::binaries::PLUGIN;
+use crate::packaging::binaries::PLUGIN;
 use crate::process;
 use crate::workspace::Workspace;
 

@@ -8,8 +8,8 @@ use anyhow::{Context, Result, anyhow};
 use clap::ValueEnum;
 use serde_json::Value;
 
-use crate::arch::Arch;
-use crate::chart::NAMESPACE;
+use crate::packaging::arch::Arch;
+use crate::packaging::chart::NAMESPACE;
 use crate::process;
 
 pub(super) struct Cluster {

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 
 use super::ssh::{self, Login};
-use crate::image::REPOSITORY;
+use crate::packaging::image::REPOSITORY;
 
 /// Prints the name and the `ctr` command of the first containerd that answers. Docker's may run beside that of a
 /// distribution, so the plain one comes last. sudo's PATH may lack the directories that distributions install to.

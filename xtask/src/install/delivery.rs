@@ -8,9 +8,10 @@ use anyhow::{Context, Result, bail, ensure};
 use super::Args;
 use super::cluster::{Cluster, Node};
 use super::nodes::Nodes;
-use crate::binaries::{Builds, SHIPPED};
-use crate::registry::Registry;
-use crate::{image, process};
+use crate::packaging::binaries::{Builds, SHIPPED};
+use crate::packaging::image;
+use crate::packaging::registry::Registry;
+use crate::process;
 
 /// A way that has been checked.
 pub(super) enum Delivery<'a> {

@@ -45,7 +45,7 @@ impl Artifacts {
         Ok(artifacts)
     }
 
-    /// Selects an entry of the Kubernetes and Helm version matrix in `xtask/src/artifacts/kubernetes.rs`.
+    /// Selects an entry of the Kubernetes and Helm version matrix in `xtask/src/lab/artifacts/kubernetes.rs`.
     pub fn version(mut self, name: &str) -> Result<Self> {
         self.kc = format!("kc-{name}");
         if !self.kc().exists() {
