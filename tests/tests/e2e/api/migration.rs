@@ -130,7 +130,7 @@ fn create_controller(lab: &Lab, name: &str) -> Result<()> {
 async fn cut_over_from_kube_vip(lab: &Lab) -> Result<()> {
     let provider = "kube-vip-cloud-provider";
     create_controller(lab, provider)?;
-    let [cut_over] = manual::commands("migration.md", "kube-vip")?;
+    let [cut_over] = manual::commands("kube-vip.md", "3. Cut over")?;
     // The last command is `status`, which reports that FerroLB's pods do not run here.
     Plugin::of(lab)
         .paste(&cut_over)?
@@ -151,7 +151,7 @@ async fn cut_over_from_kube_vip(lab: &Lab) -> Result<()> {
 async fn cut_over_from_cilium(lab: &Lab) -> Result<()> {
     let (plugin, operator) = (Plugin::of(lab), "cilium-operator");
     create_controller(lab, operator)?;
-    let [cut_over, finish] = manual::commands("migration.md", "Cilium")?;
+    let [cut_over, finish] = manual::commands("cilium.md", "4. Cut over")?;
     let remaining = || {
         lab.kubectl([
             "get",
@@ -184,7 +184,7 @@ async fn bgp_peers_are_created_once_metallbs_speakers_are_gone() -> Result<()> {
         .start()
         .await?;
     let plugin = Plugin::of(&lab);
-    let [prepare, finish] = manual::commands("migration.md", "BGP")?;
+    let [prepare, finish] = manual::commands("metallb.md", "Cut over with BGP")?;
     let sample = install_metallb_with_bgp(&lab).await?;
     let ready = json!({"conditions": [{"type": "Ready", "status": "True"}]});
     lab.apply(

@@ -20,8 +20,6 @@ use crate::plugin::Plugin;
 use crate::tenant::Tenant;
 use crate::workloads;
 
-const GO_BACK: &str = "Go back to kube-vip or Cilium";
-
 /// Ends the shell with the exit code of Ctrl-C after `$left` commands.
 const INTERRUPT: &str = r#"
 counted() { command "$@"; local code=$?; ((--left)) || exit 130; return $code; }
@@ -46,16 +44,16 @@ mod full {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn interrupted_migrations_from_kube_vip_can_be_repeated_and_undone() -> Result<()> {
-        let [cut_over] = manual::commands("migration.md", "kube-vip")?;
-        let [uninstall, restore, _] = manual::commands("migration.md", GO_BACK)?;
+        let [cut_over] = manual::commands("kube-vip.md", "3. Cut over")?;
+        let [uninstall, restore] = manual::commands("kube-vip.md", "Go back to kube-vip")?;
         let site = Site::start(SAMPLES[0], "kube-vip-cloud-provider").await?;
         site.interrupt_everywhere(&[cut_over], &uninstall, &restore).await
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn interrupted_migrations_from_cilium_can_be_repeated_and_undone() -> Result<()> {
-        let steps = manual::commands::<2>("migration.md", "Cilium")?;
-        let [uninstall, _, restore] = manual::commands("migration.md", GO_BACK)?;
+        let steps = manual::commands::<2>("cilium.md", "4. Cut over")?;
+        let [uninstall, restore] = manual::commands("cilium.md", "Go back to Cilium")?;
         let site = Site::start(SAMPLES[1], "cilium-operator").await?;
         site.interrupt_everywhere(&steps, &uninstall, &restore).await
     }

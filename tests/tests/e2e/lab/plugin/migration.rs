@@ -54,10 +54,10 @@ mod strict {
             .start()
             .await?;
         let plugin = Plugin::of(&lab);
-        let [convert] = manual::commands("migration.md", "Migration")?;
-        let [cut_over_block] = manual::commands("migration.md", "MetalLB")?;
+        let [convert] = manual::commands("metallb.md", "2. Convert the configuration")?;
+        let [cut_over_block] = manual::commands("metallb.md", "3. Cut over")?;
         let [convert_files] = manual::commands("migration.md", "Reading files")?;
-        let [go_back] = manual::commands("migration.md", "Go back to MetalLB")?;
+        let [go_back] = manual::commands("metallb.md", "Go back to MetalLB")?;
         let count = sized(20, 200);
         let addresses = install_metallb(&lab, count).await?;
         let announced: Vec<_> = addresses
