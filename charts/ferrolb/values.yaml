@@ -193,8 +193,11 @@ datapath:
   enabled: false
   # If true, pods see a node's address under externalTrafficPolicy: Cluster, as with kube-proxy, and the client's under
   # Local. If false, they see the client's under both. The annotation ferrolb.io/datapath overrides this.
-  # Leave it off with Cilium, whose network policies it bypasses.
+  # Leave it off with Cilium, because it hides clients from Cilium's network policies.
   masquerade: false
+  # Set this where Cilium replaces kube-proxy. The proxy then takes steered packets ahead of Cilium, and never
+  # masquerades. It gets the capability BPF and the node's directory /sys/fs/bpf/ferrolb.
+  cilium: false
   # UDP port of the probes between nodes.
   probePort: 7978
   # Interval of the probes. New connections avoid a failed node within five intervals. Defaults to 40, or to 5 if

@@ -33,11 +33,11 @@ use self::lease::State;
 pub(crate) use self::validation::validate;
 use crate::cluster::uninstall::is_uninstalled;
 use crate::cluster::{self, Cluster, Event};
+use crate::datapath::Datapath;
 use crate::datapath::Metrics;
-use crate::datapath::{Config, Datapath};
 use crate::health::TICK;
 use crate::health::peers::{Prober, Targets};
-use crate::kernel::{Kernel, ReplyRouting};
+use crate::kernel::{Bypass, Kernel, ReplyRouting};
 
 /// After a sync, cluster changes wait for its duration times this factor, which limits the time spent in syncs.
 /// A change of a peer's state never waits.
@@ -72,7 +72,7 @@ pub(crate) async fn run(args: Args) -> Result<()> {
     let watches_work = watch::Sender::new(false);
     let prober =
         Prober::start(args.probe_port, args.probe_interval(), config.grace).context("starting the prober")?;
-    let datapath = |family| open_datapath(family, config.clone(), metrics.clone(), &prober);
+    let datapath = |family| open_datapath(family, &args, metrics.clone(), &prober);
     let reply_routing = |family| ReplyRouting::open(family).context("cannot open a netlink socket");
     let mut proxy = Proxy {
         node: &args.node_name,
@@ -130,15 +130,19 @@ async fn remove_routes_if_uninstalled(
     Ok(())
 }
 
-fn open_datapath(
-    family: Family,
-    config: Config,
-    metrics: Metrics,
-    prober: &Prober,
-) -> Result<Datapath<Kernel>> {
-    let kernel = Kernel::open(family, prober.peers.clone())
+fn open_datapath(family: Family, args: &Args, metrics: Metrics, prober: &Prober) -> Result<Datapath<Kernel>> {
+    let bypass = args
+        .bypass_directory()
+        .map(|directory| Bypass::new(family, directory, args.probe_port));
+    let kernel = Kernel::open(family, prober.peers.clone(), bypass)
         .context("cannot open a netfilter socket; the kernel needs nf_tables")?;
-    Ok(Datapath::new(family, config, kernel, metrics, clock::boottime()))
+    Ok(Datapath::new(
+        family,
+        args.config(),
+        kernel,
+        metrics,
+        clock::boottime(),
+    ))
 }
 
 /// Starts the HTTP servers for `/readyz` and `/metrics`.

@@ -21,6 +21,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::Result;
+use ferrolb_crds::datapath::Cause;
 
 pub(crate) use self::notices::{Replay, Replays};
 use self::probe::{Probe, Results};
@@ -28,6 +29,9 @@ use crate::steering::{Flow, Frontend, Host, Interface, Permit, Protocol, Steerin
 
 /// How long a local pod may take to answer a SYN. It needs under a millisecond, unless ARP or NDP comes first.
 pub(crate) const PROMPT_REPLY: Duration = Duration::from_millis(100);
+
+/// The interface that Cilium creates on every node.
+pub(crate) const CILIUM_INTERFACE: &str = "cilium_host";
 
 /// One IP family of one node.
 pub(crate) trait Backend {
@@ -54,6 +58,10 @@ pub(crate) trait Backend {
     /// Keeps the previous process's rules in force while this process cannot build its own. Does nothing once all
     /// their permits have expired.
     fn renew_inherited(&mut self, permit: Permit) -> Result<()>;
+
+    /// Keeps the bypass program in force, and returns why it cannot take packets from Cilium, if so. Unless this is
+    /// called at every tick, the program takes the proxy to be away.
+    fn renew_bypass(&mut self) -> Option<Cause>;
 
     /// Returns false if another program has changed the rules. They are installed again by the next
     /// [`Self::install_probe_rules`] and [`Self::apply`].

@@ -54,6 +54,8 @@ pub(crate) struct Config {
     /// Whether Services with policy Cluster are masqueraded even without an obstacle.
     pub(crate) masquerades: bool,
     pub(crate) masquerade_mark: u32,
+    /// Whether Cilium replaces kube-proxy, so that steered packets need the bypass program.
+    pub(crate) bypasses_cilium: bool,
     /// How long a peer must be silent before its connections are reset.
     pub(crate) grace: Duration,
     /// How long the rules go without a heartbeat from a proxy before they take it to have stopped.
@@ -135,6 +137,7 @@ impl<B: Backend> Datapath<B> {
         // substitute address. The peers learn that address from the Lease.
         details.node_address = self.node.substitute();
         details.masquerades = self.config.masquerades;
+        details.translates_replies = self.health.translates_replies();
         Some((report, details))
     }
 
@@ -221,6 +224,7 @@ impl<B: Backend> Datapath<B> {
         let mut needs_sync = self
             .health
             .update_standing(now, cluster, fault, &mut self.backend);
+        needs_sync |= self.health.renew_bypass(&mut self.backend);
         if !cluster.is_listed() {
             // New rules need the cluster's objects. Until those are listed, keep the previous process's rules in
             // force.
@@ -294,7 +298,7 @@ impl<B: Backend> Datapath<B> {
         self.flows.choose_probed(host.address, &members, &endpoint_nodes);
         let mut ports = resolved.ports;
         let endpoints = LocalEndpoints::new(host.address, &ports);
-        self.health.choose_probe_destinations(&ports);
+        self.health.choose_probe_destinations(&host, &ports);
         // The rules search for an unknown flow by passing its packet from peer to peer. If this node is isolated,
         // turn off the searches whose packets the firewall would only drop.
         self.flows
@@ -375,12 +379,19 @@ impl<B: Backend> Datapath<B> {
         let Environment { host, members, peers } = environment;
         // Turn the Services and their endpoints into ports.
         let mut resolved = cluster.resolve(host.address, members, peers);
+        if host.bypasses_cilium {
+            let is_steerable = self.health.cilium_fault().is_none();
+            for service in &mut resolved.services {
+                service.restrict_for_cilium(is_steerable);
+            }
+        }
         // Find out which nodes cannot exchange steered packets, as with a firewall between them.
         let partition = self
             .health
             .partition(&self.config.node, environment, cluster.watches_work());
         let knowledge = Knowledge {
             masquerades: self.config.masquerades,
+            may_use_local_pods: !host.bypasses_cilium || self.health.translates_replies(),
             host,
             members,
             peers,
@@ -429,6 +440,10 @@ impl<B: Backend> Datapath<B> {
                 && let Some(works) = works
             {
                 self.node.restore_default_route(now, works);
+            }
+            // Cilium may have started in another mode after a reboot.
+            if self.has_predecessor && self.config.bypasses_cilium {
+                self.health.restore_host_routing(now, details);
             }
         }
         self.stage = Stage::Warming;
@@ -489,7 +504,7 @@ impl<B: Backend> Datapath<B> {
             let peers = &self.peers;
             let ports = cluster.resolve(host.address, members, peers).ports;
             // A firewall between the nodes may admit only the Services' ports.
-            self.health.choose_probe_destinations(&ports);
+            self.health.choose_probe_destinations(&host, &ports);
             let knows_existing_flows = self.flows.warm_up(host.address, &ports);
             if knows_existing_flows
                 && self.flows.probed().iter().all(|node| peers.contains_key(node))

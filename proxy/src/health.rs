@@ -11,6 +11,7 @@
 //! | [`partition`] | Which end of a blocked path stops steering? |
 //! | [`clients`] | Can clients reach this node's pods, and has a pod exited? |
 //! | [`firewall`], [`default_route`] | Would kube-proxy on this node fail those clients too? |
+//! | [`host_routing`] | Beside Cilium, do the replies of this node's pods pass netfilter? |
 //! | [`standing`] | Should this node get new flows? |
 //!
 //! The detectors change no rules. The `datapath` module chooses each Service's *step* from their results: direct,
@@ -35,22 +36,25 @@ pub(crate) mod clients;
 pub(crate) mod default_route;
 mod evidence;
 mod firewall;
+mod host_routing;
 pub(crate) mod partition;
 pub(crate) mod paths;
 pub(crate) mod peers;
 mod standing;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use ferrolb_core::net::address::Family;
-use ferrolb_crds::datapath::Cause;
+use ferrolb_crds::datapath::{Cause, FamilyDetails};
 use ipnet::IpNet;
 
 use self::clients::{ClientMonitor, Finding, LocalEndpoints, Route};
 use self::evidence::Scope;
 use self::firewall::Firewall;
+use self::host_routing::HostRouting;
 use self::partition::Partition;
 use self::paths::{Paths, Target};
 use self::peers::Link;
@@ -87,6 +91,10 @@ pub(crate) struct Health {
     paths: Paths,
     clients: ClientMonitor,
     firewall: Firewall,
+    /// It gets pods to test only under `--cilium`.
+    host_routing: HostRouting,
+    /// Why the bypass program cannot take packets from Cilium, if so.
+    bypass_fault: Option<Cause>,
     /// The destinations of path probes: TCP ports of VIPs, where probes meet the same filters and eBPF programs as
     /// clients do.
     servers: Vec<SocketAddr>,
@@ -102,6 +110,8 @@ impl Health {
             paths: Paths::default(),
             clients: ClientMonitor::default(),
             firewall: Firewall::new(),
+            host_routing: HostRouting::new(),
+            bypass_fault: None,
             servers: Vec::new(),
             ids: Ids::new(seed),
         }
@@ -131,6 +141,33 @@ impl Health {
         None
     }
 
+    /// Why this node must leave all its Services to Cilium, if so.
+    pub(crate) fn cilium_fault(&self) -> Option<Cause> {
+        self.bypass_fault.or(self.host_routing.fault())
+    }
+
+    /// Whether Cilium is known to send the replies of this node's pods through netfilter.
+    pub(crate) const fn translates_replies(&self) -> bool {
+        self.host_routing.works()
+    }
+
+    /// Keeps the bypass program in force. Returns whether it has begun or ceased to work.
+    pub(crate) fn renew_bypass(&mut self, backend: &mut impl Backend) -> bool {
+        let fault = backend.renew_bypass();
+        mem::replace(&mut self.bypass_fault, fault) != fault
+    }
+
+    /// Takes over what the previous process published about Cilium's routing of replies.
+    pub(crate) fn restore_host_routing(&mut self, now: Duration, details: &FamilyDetails) {
+        match details.all.as_ref().map(|all| all.cause) {
+            Some(cause @ (Cause::BpfHostRouting | Cause::UntrackedPods)) => {
+                self.host_routing.restore(now, Err(cause));
+            }
+            _ if details.translates_replies => self.host_routing.restore(now, Ok(())),
+            _ => {}
+        }
+    }
+
     /// Which nodes exchange no steered traffic. `watches_work` is false while the peers' Leases may be outdated.
     pub(crate) fn partition(
         &self,
@@ -138,7 +175,10 @@ impl Health {
         environment: Environment<'_>,
         watches_work: bool,
     ) -> Partition {
-        Partition::new(own_name, environment, &self.paths, watches_work)
+        match self.cilium_fault() {
+            Some(cause) => Partition::isolate(cause, own_name),
+            None => Partition::new(own_name, environment, &self.paths, watches_work),
+        }
     }
 
     /// Decides whether this node should get new flows. Returns whether that changed.
@@ -186,8 +226,11 @@ impl Health {
         self.link.reset();
     }
 
-    /// Chooses the Service ports that path probes are addressed to.
-    pub(crate) fn choose_probe_destinations(&mut self, ports: &[ServicePort]) {
+    /// Chooses the Service ports and the pods that path probes are addressed to.
+    pub(crate) fn choose_probe_destinations(&mut self, host: &Host, ports: &[ServicePort]) {
+        if host.bypasses_cilium {
+            self.host_routing.choose_pods(host, ports);
+        }
         self.servers = ports
             .iter()
             .filter(|port| !port.endpoints.is_empty() && port.frontend.protocol == Protocol::Tcp)
@@ -218,6 +261,7 @@ impl Health {
         let exited_pods_before = self.clients.failing();
         self.clients.evaluate(now, &results, backend);
         self.firewall.evaluate(now, &results);
+        has_changed |= self.host_routing.evaluate(now, &results);
 
         let route = self.trial_route(environment);
         if takes_sample {
@@ -272,14 +316,18 @@ impl Health {
     /// Reads the probes' results, if a detector waits for any. `None` if the kernel had no room for some, which would
     /// look like lost probes.
     fn read_results(&self, backend: &mut impl Backend) -> Option<Results> {
-        if self.paths.awaits_results() || self.clients.awaits_results() || self.firewall.awaits_results() {
+        if self.paths.awaits_results()
+            || self.clients.awaits_results()
+            || self.firewall.awaits_results()
+            || self.host_routing.awaits_results()
+        {
             backend.results()
         } else {
             Some(Results::new())
         }
     }
 
-    /// Sends the probes of the client monitor and of the firewall detector.
+    /// Sends the probes that concern this node's pods and firewall.
     fn send_trials(
         &mut self,
         now: Duration,
@@ -296,6 +344,9 @@ impl Health {
             self.firewall
                 .probe(now, filtered_client, route, peers, &mut self.ids),
         );
+        if let Some(peer) = route.peer {
+            probes.extend(self.host_routing.probe(now, peer, route.port, &mut self.ids));
+        }
         for probe in probes {
             // An error needs no handling, because a trial that lacks a probe is inconclusive.
             let _ = backend.send(&probe);

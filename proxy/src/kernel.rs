@@ -13,6 +13,7 @@
 //! - An *audit* compares a table with what the proxy installed, to detect changes by other programs.
 
 mod audit;
+mod bypass;
 mod changes;
 mod command;
 mod conntrack;
@@ -35,10 +36,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 use ferrolb_core::net::address::Family;
+use ferrolb_crds::datapath::Cause;
 use ferrolb_runtime::{clock, netfilter};
 use tokio::sync::watch;
 use tracing::info;
 
+pub(crate) use self::bypass::Bypass;
 use self::changes::Changes;
 use self::command::Scope;
 use self::conntrack::Conntrack;
@@ -74,6 +77,8 @@ pub(crate) struct Kernel {
     probes: Table,
     /// The netdev table that lets forwarded IPv4 datagrams be fragmented.
     ingress: Table,
+    /// The program that takes steered packets from Cilium, under `--cilium`.
+    bypass: Option<Bypass>,
     conntrack: Conntrack,
     /// The raw socket for probes.
     sender: Sender,
@@ -83,8 +88,8 @@ pub(crate) struct Kernel {
     changes: Changes,
     /// The cached network configuration.
     network: Option<Network>,
-    /// Reads the kernel's ARP and NDP table.
-    neighbors: rtnetlink::Socket,
+    /// Reads the kernel's ARP and NDP table, and the interfaces' XDP programs.
+    rtnetlink: rtnetlink::Socket,
     /// Tells the peers which idle flows are on this node, so that they forward the next packet here.
     replayer: Replayer,
     /// When the next full audit is due.
@@ -95,7 +100,11 @@ pub(crate) struct Kernel {
 }
 
 impl Kernel {
-    pub(crate) fn open(family: Family, peers: watch::Receiver<Peers>) -> io::Result<Self> {
+    pub(crate) fn open(
+        family: Family,
+        peers: watch::Receiver<Peers>,
+        bypass: Option<Bypass>,
+    ) -> io::Result<Self> {
         let table = |role| Table::open(Scope::new(family, role));
         Ok(Self {
             family,
@@ -105,12 +114,13 @@ impl Kernel {
             steering: table(Role::Steering)?,
             probes: table(Role::Probes)?,
             ingress: table(Role::Ingress)?,
+            bypass,
             conntrack: Conntrack::open(family)?,
             sender: Sender::open(family),
             qdiscs: Qdiscs::open()?,
             changes: Changes::subscribe()?,
             network: None,
-            neighbors: rtnetlink::Socket::open()?,
+            rtnetlink: rtnetlink::Socket::open()?,
             replayer: Replayer::default(),
             audit_at: Duration::ZERO,
             peers,
@@ -125,6 +135,9 @@ impl Kernel {
             .apply(plan::probes::ruleset(host, &self.targets.numbers()))?;
         self.steering.scope.forwarding = forwarding;
         self.host = Some(host.clone());
+        if let Some(bypass) = &mut self.bypass {
+            bypass.set_interfaces(clock::boottime(), host);
+        }
         Ok(())
     }
 
@@ -159,7 +172,7 @@ impl Kernel {
     /// Whether packets to an on-link client are waiting for ARP or NDP.
     fn is_resolving(&self, client: IpAddr) -> bool {
         let mut links = self.host.iter().flat_map(Host::interfaces);
-        links.any(|link| link.subnet(client).is_some() && self.neighbors.is_resolving(link.index, client))
+        links.any(|link| link.subnet(client).is_some() && self.rtnetlink.is_resolving(link.index, client))
     }
 
     /// The flows that have been in `set` for at least `age`, judging by the time until they expire.
@@ -222,8 +235,12 @@ impl Backend for Kernel {
             self.steering.abandon();
             return Err(error);
         }
-        self.steering
-            .apply(plan::plan(steering, self.steering.scope.forwarding))
+        let ruleset = plan::plan(steering, self.steering.scope.forwarding);
+        let has_changed = self.steering.apply(ruleset)?;
+        if let Some(bypass) = &mut self.bypass {
+            bypass.select(steering);
+        }
+        Ok(has_changed)
     }
 
     fn renew(&mut self) -> Result<()> {
@@ -237,6 +254,19 @@ impl Backend for Kernel {
 
     fn renew_inherited(&mut self, permit: Permit) -> Result<()> {
         self.steering.renew_inherited(permit)
+    }
+
+    fn renew_bypass(&mut self) -> Option<Cause> {
+        let bypass = self.bypass.as_mut()?;
+        let has_rules = !self.steering.keys(Set::Permit(Permit::New)).is_empty();
+        if !bypass.renew(clock::boottime(), has_rules) {
+            return Some(Cause::BypassRejected);
+        }
+        // An XDP program runs before any tcx program.
+        let mut links = self.host.iter().flat_map(Host::interfaces);
+        links
+            .any(|link| self.rtnetlink.has_xdp(link.index))
+            .then_some(Cause::Xdp)
     }
 
     fn verify(&mut self) -> bool {
@@ -257,6 +287,9 @@ impl Backend for Kernel {
     }
 
     fn remove(&mut self) -> Result<()> {
+        if let Some(bypass) = &mut self.bypass {
+            bypass.remove()?;
+        }
         self.steering.delete()?;
         self.probes.delete()?;
         match self.family {

@@ -5,7 +5,7 @@
 //! | Component | Job |
 //! |---|---|
 //! | `app` | Flags, the event loop and the Lease |
-//! | `kernel` | Implements `backend` with nftables, conntrack and raw sockets |
+//! | `kernel` | Implements `backend` with nftables, conntrack, raw sockets and, beside Cilium, an eBPF program |
 //! | `rules` | Turns a `steering` into nftables rules |
 //! | `datapath` | The state machine of one IP family; chooses each Service's step: direct, masquerade or kube-proxy |
 //! | `flows` | Which nodes may have a port's flows, and which flows to announce or forget |
@@ -15,8 +15,6 @@
 //! | `steering` | What a node should do with its traffic; the terms that all components share |
 //!
 //! The kernel forwards the packets. `docs/contributing/datapath.md` describes their path.
-
-#![forbid(unsafe_code)]
 
 mod app;
 mod backend;

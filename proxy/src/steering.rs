@@ -108,6 +108,10 @@ pub(crate) struct Host {
     /// `nf_conntrack_tcp_loose`: conntrack classifies a segment of an unknown connection as new, not invalid.
     pub(crate) is_tracking_loose: bool,
     pub(crate) has_ipvs: bool,
+    /// Whether Cilium is the network plugin, with or without kube-proxy.
+    pub(crate) has_cilium: bool,
+    /// The flag `--cilium`: there is no kube-proxy, and steered packets skip Cilium's replacement for it.
+    pub(crate) bypasses_cilium: bool,
 }
 
 /// An Ethernet interface.
@@ -279,6 +283,12 @@ impl ServicePort {
 impl Host {
     pub(crate) fn interfaces(&self) -> impl Iterator<Item = &Interface> {
         [&self.primary].into_iter().chain(&self.secondary)
+    }
+
+    /// The address of an endpoint on this node, unless its pod is on the host network.
+    pub(crate) fn routed_pod(&self, endpoint: &Endpoint) -> Option<IpAddr> {
+        let pod = endpoint.address.ip();
+        (endpoint.node == self.address && !self.checkers.contains(&pod)).then_some(pod)
     }
 
     /// The subnet of a secondary interface that contains an address, unless the primary interface has one too.

@@ -1,9 +1,10 @@
 {{- if include "ferrolb.openshift" . }}
 {{- $needs := dict "speaker" (list "NET_RAW" "SETUID" "SETGID" "IPC_LOCK") }}
 {{- if (.Values.datapath).enabled }}
-{{- $_ := set $needs "proxy" (list "NET_ADMIN" "NET_RAW" "IPC_LOCK") }}
+{{- $_ := set $needs "proxy" (include "ferrolb.proxyCapabilities" . | splitList " ") }}
 {{- end }}
 {{- range $component, $capabilities := $needs }}
+{{- $mountsBpf := has "BPF" $capabilities }}
 ---
 apiVersion: security.openshift.io/v1
 kind: SecurityContextConstraints
@@ -14,7 +15,7 @@ metadata:
 users: ["system:serviceaccount:{{ $.Release.Namespace }}:ferrolb-{{ $component }}"]
 allowHostNetwork: true
 allowHostPorts: true
-allowHostDirVolumePlugin: false
+allowHostDirVolumePlugin: {{ $mountsBpf }}
 allowHostIPC: false
 allowHostPID: false
 allowPrivilegedContainer: false
@@ -27,6 +28,6 @@ fsGroup: {type: RunAsAny}
 supplementalGroups: {type: RunAsAny}
 seLinuxContext: {type: MustRunAs}
 seccompProfiles: [runtime/default]
-volumes: [secret, projected]
+volumes: [secret, projected{{ if $mountsBpf }}, hostPath{{ end }}]
 {{- end }}
 {{- end }}

@@ -57,6 +57,18 @@ pub(super) fn step_down(step_down: &StepDown, owner: &str, family: Family) -> St
         Cause::ConnectionsFail => format!(
             "{family} handshakes through node {node} repeatedly did not finish. The likely cause is a firewall or router that drops that node's replies to the client"
         ),
+        Cause::BpfHostRouting => format!(
+            "Cilium's BPF host routing on node {node} sends the pods' replies past nftables. Cilium's value bpf.hostLegacyRouting=true ends that, and kubectl ferrolb setup shows whether its other settings allow it"
+        ),
+        Cause::UntrackedPods => format!(
+            "the pods on node {node} are exempt from conntrack. Set installNoConntrackIptablesRules=false in Cilium's values, and restart its agents"
+        ),
+        Cause::Xdp => format!(
+            "an XDP program on node {node} takes packets first. Set loadBalancer.acceleration=disabled in Cilium's values, and restart its agents"
+        ),
+        Cause::BypassRejected => format!(
+            "node {node} cannot run the program that datapath.cilium attaches with tcx. It needs Linux 6.6 or later, the capability BPF and a BPF file system; see bypass_rejected in the proxy's log"
+        ),
         _ => format!("the proxy on node {owner} reports a cause that this controller does not know"),
     }
 }
@@ -125,7 +137,7 @@ pub(super) fn fallback(
         Fallback::EbpfDatapath(name) => (
             Reason::EbpfDatapath,
             format!(
-                "an eBPF program on node {owner} may take packets before they reach the proxy's rules (interface {}). The likely cause is the kube-proxy replacement of Cilium or Calico",
+                "an eBPF program on node {owner} may take packets before they reach the proxy's rules (interface {}). The likely cause is the kube-proxy replacement of Calico or Cilium. Cilium's needs the chart value datapath.cilium=true, and at least two nodes",
                 quote(name)
             ),
         ),

@@ -76,7 +76,11 @@ impl Verdict {
     }
 
     pub(super) fn kube_proxy(reason: Reason, explanation: &str) -> Self {
-        let text = format!("kube-proxy handles new connections because {explanation}");
+        let handler = match reason {
+            Reason::EbpfDatapath => "The network plugin",
+            _ => "kube-proxy",
+        };
+        let text = format!("{handler} handles new connections because {explanation}");
         Self::new(reason, reason, &text)
     }
 

@@ -82,6 +82,10 @@ pub struct FamilyDetails {
     /// `services`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub masquerades: bool,
+    /// Whether the proxy has found that Cilium sends the replies of the node's pods through netfilter. The node's next
+    /// proxy inherits it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub translates_replies: bool,
     /// Set if the whole node has fallen back from the direct path. It does not apply to a *pinned* Service, whose
     /// step the user has fixed with an annotation.
     pub all: Option<StepDown>,

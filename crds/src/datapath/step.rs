@@ -74,6 +74,14 @@ pub enum Cause {
     NoDefaultRoute = 12,
     /// The node has an endpoint, but its Node has no InternalIP of the family.
     NoNodeAddress,
+    /// Cilium's BPF host routing sends the replies of the node's pods past netfilter.
+    BpfHostRouting,
+    /// Cilium exempts the node's pods from conntrack.
+    UntrackedPods,
+    /// An XDP program on the node runs before the proxy's bypass program.
+    Xdp,
+    /// The node's kernel does not accept the proxy's bypass program, as before Linux 6.6.
+    BypassRejected,
     // Serde needs this variant last, and its released discriminant must not change.
     /// A cause that only a newer release knows.
     #[serde(other)]
@@ -102,6 +110,9 @@ impl Cause {
             Self::ConnectionsFail => Reason::ConnectionsFail,
             Self::NoDefaultRoute => Reason::NoDefaultRoute,
             Self::NoNodeAddress => Reason::NoNodeAddress,
+            Self::BpfHostRouting | Self::UntrackedPods | Self::Xdp | Self::BypassRejected => {
+                Reason::EbpfDatapath
+            }
             Self::Unknown => Reason::Unknown,
         }
     }

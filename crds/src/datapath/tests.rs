@@ -95,6 +95,7 @@ fn a_full_lease_fits_the_limit_on_annotations() {
         has_flow_tables: true,
         skips_checks: true,
         masquerades: true,
+        translates_replies: false,
         retained: Some(
             (60_000..60_064)
                 .map(|port| (([0x2001_u16; 8], port).into(), false))

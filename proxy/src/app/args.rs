@@ -1,6 +1,7 @@
 //! Command-line flags. Each can also be set by an environment variable.
 
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
@@ -64,6 +65,19 @@ pub(crate) struct Args {
     )]
     masquerade_bit: u8,
 
+    /// Take steered packets ahead of Cilium's kube-proxy replacement, and never masquerade; needs the capability BPF
+    #[arg(long, env = "FERROLB_CILIUM")]
+    cilium: bool,
+
+    /// Directory in a BPF file system where --cilium keeps its program across restarts
+    #[arg(
+        long,
+        env = "FERROLB_BPF_DIRECTORY",
+        value_name = "PATH",
+        default_value = "/sys/fs/bpf/ferrolb"
+    )]
+    bpf_directory: PathBuf,
+
     /// Address of an additional listener that serves only /metrics; off by default
     #[arg(long, env = "FERROLB_METRICS_BIND", value_name = "ADDRESS:PORT")]
     pub(crate) metrics_bind: Option<SocketAddr>,
@@ -83,12 +97,18 @@ impl Args {
         Duration::from_millis(self.probe_interval_ms)
     }
 
+    /// `None` unless the bypass program is wanted.
+    pub(crate) fn bypass_directory(&self) -> Option<&Path> {
+        self.cilium.then_some(&self.bpf_directory)
+    }
+
     pub(crate) fn config(&self) -> Config {
         Config {
             node: self.node_name.clone(),
             probe_port: self.probe_port,
-            masquerades: self.masquerade,
+            masquerades: self.masquerade && !self.cilium,
             masquerade_mark: 1 << self.masquerade_bit,
+            bypasses_cilium: self.cilium,
             grace: Duration::from_millis(self.reset_grace_ms),
             heartbeat_timeout: heartbeat_timeout(self.probe_interval()),
         }

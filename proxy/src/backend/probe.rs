@@ -59,16 +59,19 @@ pub(crate) enum Checkpoint {
     Answered,
     /// The reply was a reset.
     Refused,
+    /// A firewall rule exempted the returned probe from conntrack.
+    Untracked,
 }
 
 impl Checkpoint {
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::Returned,
         Self::AckReturned,
         Self::Delivered,
         Self::Replied,
         Self::Answered,
         Self::Refused,
+        Self::Untracked,
     ];
 }
 

@@ -45,15 +45,24 @@ pub(crate) struct Service<'a> {
     pub(crate) pin: Option<Step>,
     /// Whether kube-proxy would choose endpoints by topology.
     pub(crate) has_hints: bool,
-    /// `externalTrafficPolicy: Local`.
-    pub(crate) is_local: bool,
+    /// False under policy Local, which must preserve the client's address, and beside Cilium.
+    pub(crate) may_masquerade: bool,
 }
 
 impl Service<'_> {
-    /// The nearest step that the traffic policy allows. Policy Local must preserve the client's address, so it uses
-    /// kube-proxy in place of masquerading.
+    /// Rules masquerading out, because it would hide the client's address from Cilium's network policies. If this node
+    /// cannot steer at all, the Service's pin is ignored too.
+    pub(crate) fn restrict_for_cilium(&mut self, is_steerable: bool) {
+        self.may_masquerade = false;
+        self.pin = match self.pin {
+            Some(step) if is_steerable => Some(self.allowed_step(step)),
+            _ => None,
+        };
+    }
+
+    /// The nearest step that the Service allows: kube-proxy stands in for masquerading that is ruled out.
     pub(crate) fn allowed_step(&self, step: Step) -> Step {
-        if self.is_local && step == Step::Masquerade {
+        if !self.may_masquerade && step == Step::Masquerade {
             Step::KubeProxy
         } else {
             step
@@ -111,7 +120,7 @@ impl Cluster {
                 other_protocol: service.other_protocol.as_deref(),
                 pin: service.pin,
                 has_hints: !service.is_local && resolver.slices(&holder.service).any(|slice| slice.has_hints),
-                is_local: service.is_local,
+                may_masquerade: !service.is_local,
             });
         }
         resolved

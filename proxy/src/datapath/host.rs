@@ -21,7 +21,7 @@ use ferrolb_crds::datapath::Fallback;
 use ipnet::IpNet;
 
 use super::{Config, node_address};
-use crate::backend::Network;
+use crate::backend::{CILIUM_INTERFACE, Network};
 use crate::cluster::{Cluster, Member};
 use crate::health::default_route::{DefaultRoute, Replies};
 use crate::steering::{Host, Interface};
@@ -201,6 +201,8 @@ fn build_host(
         masquerade_mark: config.masquerade_mark,
         is_tracking_loose: network.is_tracking_loose,
         has_ipvs: network.has_ipvs,
+        has_cilium: network.ebpf_interface.as_deref() == Some(CILIUM_INTERFACE),
+        bypasses_cilium: config.bypasses_cilium,
     })
 }
 

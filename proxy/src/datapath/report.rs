@@ -75,7 +75,7 @@ impl Report {
         let cause = details.all.as_ref().map(|all| all.cause);
         let report = match &node.network().ebpf_interface {
             // To the probes, an eBPF program that takes their packets looks like a source address filter.
-            Some(name) if cause == Some(Cause::SourceFilter) => {
+            Some(name) if cause == Some(Cause::SourceFilter) && !host.bypasses_cilium => {
                 FamilyReport::Unavailable(Fallback::EbpfDatapath(name.clone()))
             }
             _ => FamilyReport::Steering {

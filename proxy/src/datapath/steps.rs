@@ -39,6 +39,8 @@ use crate::steering::{Host, Lowered, Protocol, ServicePort};
 pub(super) struct Knowledge<'a> {
     /// The flag `--masquerade`.
     pub(super) masquerades: bool,
+    /// False beside Cilium until the replies of this node's pods are known to be translated.
+    pub(super) may_use_local_pods: bool,
     pub(super) host: &'a Host,
     /// All nodes, with the details from their proxies' Leases.
     pub(super) members: &'a [Member<'a>],
@@ -133,7 +135,7 @@ impl Knowledge<'_> {
         // Finally, choose the Service's step, and make the exceptions for single clients and failed pods.
         let handling = self.handling(service, &endpoint_nodes, &node_findings);
         // kube-proxy serves until the first probe has returned. That is brief and no fault, so it is not reported.
-        let step = if self.awaits_secondary_path(service, &endpoint_nodes) {
+        let step = if self.awaits_secondary_path(service, &endpoint_nodes) || self.awaits_reply_test(ports) {
             Step::KubeProxy
         } else {
             handling.step()
@@ -201,7 +203,7 @@ impl Knowledge<'_> {
 
     /// The step that a Service takes while nothing lowers it. Its pin overrides `--masquerade`.
     fn best_step(&self, service: &Service<'_>) -> Step {
-        if self.masquerades && !service.is_local && service.pin.is_none() {
+        if self.masquerades && service.may_masquerade && service.pin.is_none() {
             Step::Masquerade
         } else {
             Step::Direct
@@ -356,6 +358,12 @@ impl Knowledge<'_> {
         })
     }
 
+    /// Whether these ports have a pod on this node whose replies may not be translated.
+    fn awaits_reply_test(&self, ports: &[ServicePort]) -> bool {
+        let mut endpoints = ports.iter().flat_map(|port| &port.endpoints);
+        !self.may_use_local_pods && endpoints.any(|endpoint| self.host.routed_pod(endpoint).is_some())
+    }
+
     /// Returns a fallback if the only nodes that can serve have lost their proxy. kube-proxy there gets the new flows.
     fn fallback_for_missing_proxy(&self, endpoint_nodes: &[&Member<'_>]) -> Option<Fallback> {
         let priority = |member: &Member<'_>| match self.state(member.address) {
@@ -372,11 +380,7 @@ impl Knowledge<'_> {
     }
 
     /// Whether kube-proxy would send connections to a pod whose node may have failed.
-    fn has_failed_pod(&self, service: &Service<'_>, ports: &[ServicePort]) -> bool {
-        // Under policy Local, kube-proxy uses only this node's pods.
-        if service.is_local {
-            return false;
-        }
+    fn has_failed_pod(&self, ports: &[ServicePort]) -> bool {
         let has_affinity = ports.iter().any(|port| port.affinity.is_some());
         let is_in_doubt = |state: PeerState| match state {
             PeerState::Expired => true,
@@ -410,7 +414,8 @@ impl Knowledge<'_> {
                 *step == Step::KubeProxy && !paths::is_on_this_node(*cause)
             }
         };
-        if !may_take_back || service.pin.is_some() || !self.has_failed_pod(service, ports) {
+        // Policy Local, which rules masquerading out, needs no help: kube-proxy then uses only this node's pods.
+        if !may_take_back || !service.may_masquerade || service.pin.is_some() || !self.has_failed_pod(ports) {
             return;
         }
         let reachable: Vec<IpAddr> = node_findings

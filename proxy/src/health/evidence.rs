@@ -36,6 +36,8 @@ pub(crate) enum Scope {
     /// The network between this node and a peer drops steered packets. The Services that depend on that path fall
     /// back to kube-proxy.
     Path,
+    /// Cilium sends the replies of this node's pods past netfilter. The Services with such a pod stay with Cilium.
+    HostRouting,
 }
 
 /// The result of one experiment.
@@ -71,7 +73,7 @@ impl Scope {
         match self {
             Self::Pod => 1,
             Self::Service => 3,
-            Self::Node | Self::Client => 4,
+            Self::Node | Self::Client | Self::HostRouting => 4,
             Self::Path => 16,
         }
     }
@@ -82,6 +84,8 @@ impl Scope {
         match self {
             Self::Node | Self::Pod | Self::Service => 1,
             Self::Client | Self::Path => 3,
+            // After a change of its mode, Cilium updates the node's interfaces first, and then one pod after another.
+            Self::HostRouting => 30,
         }
     }
 }

@@ -66,7 +66,7 @@ impl Partition {
     }
 
     /// Isolates this node. `blamed_node` is named in the Services' conditions.
-    fn isolate(cause: Cause, blamed_node: &str) -> Self {
+    pub(super) fn isolate(cause: Cause, blamed_node: &str) -> Self {
         Self {
             isolated: Some(fallback(cause, blamed_node)),
             blocked: BTreeMap::new(),

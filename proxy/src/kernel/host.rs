@@ -11,11 +11,11 @@ use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
 
-use crate::backend::{Network, SlaacAddress};
+use crate::backend::{CILIUM_INTERFACE, Network, SlaacAddress};
 use crate::steering::{Interface, dummy_address};
 
 /// The interfaces that reveal Cilium, and Calico in eBPF mode.
-const EBPF_INTERFACES: [&str; 2] = ["cilium_host", "bpfin.cali"];
+const EBPF_INTERFACES: [&str; 2] = [CILIUM_INTERFACE, "bpfin.cali"];
 
 /// A file that exists once the IPVS module is loaded.
 const IPVS: &str = "/proc/net/ip_vs";

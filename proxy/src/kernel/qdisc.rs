@@ -6,12 +6,12 @@
 
 use std::io;
 
-use netlink_packet_core::{NLM_F_DUMP, NlasIterator};
+use netlink_packet_core::NLM_F_DUMP;
 use netlink_packet_route::tc::TcHeader;
 use nix::net::if_::if_indextoname;
 use tracing::warn;
 
-use super::rtnetlink::{Socket, encode};
+use super::rtnetlink::{Socket, encode, find_attribute};
 
 /// The position of `horizon_drops` in `struct tc_fq_qd_stats`.
 const HORIZON_DROPS: std::ops::Range<usize> = 88..96;
@@ -68,16 +68,10 @@ impl Qdiscs {
 
 /// Whether a discipline's `horizon_drops` counter is above zero. `None` unless it is an `fq` with that counter.
 fn has_horizon_drops(attributes: &[u8]) -> Option<bool> {
-    let find = |kind| {
-        NlasIterator::new(attributes)
-            .map_while(Result::ok)
-            .find(|attribute| attribute.kind() == kind)
-    };
-    let kind = find(libc::TCA_KIND)?;
-    if kind.value() != b"fq\0" {
+    if find_attribute(attributes, libc::TCA_KIND)? != b"fq\0" {
         return None;
     }
-    let statistics = find(libc::TCA_XSTATS)?;
-    let counter = statistics.value().get(HORIZON_DROPS)?;
+    let statistics = find_attribute(attributes, libc::TCA_XSTATS)?;
+    let counter = statistics.get(HORIZON_DROPS)?;
     Some(counter != [0; 8])
 }

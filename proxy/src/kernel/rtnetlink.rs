@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use ferrolb_core::net::address::Family;
 use netlink_packet_core::{
     DefaultNla, Emitable, NLA_F_NESTED, NLM_F_CREATE, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer,
-    NetlinkHeader,
+    NetlinkHeader, NlasIterator,
 };
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::link::LinkHeader;
@@ -17,6 +17,8 @@ use netlink_packet_route::neighbour::{
 /// The largest datagram that the kernel sends.
 const RECEIVE_BYTES: usize = 32 * 1024;
 
+const IFLA_XDP_ATTACHED: u16 = 2;
+const XDP_ATTACHED_NONE: u8 = 0;
 const IFLA_INET_CONF: u16 = 1;
 const IPV4_DEVCONF_SRC_VMARK: u16 = 24;
 
@@ -94,6 +96,20 @@ impl Socket {
         header.map_or(NeighbourState::Failed, |header| header.state)
     }
 
+    /// Whether an XDP program is attached to an interface.
+    pub(super) fn has_xdp(&self, link: u32) -> bool {
+        let header = encode(&LinkHeader {
+            index: link,
+            ..LinkHeader::default()
+        });
+        let replies = self.request(libc::RTM_GETLINK, 0, &header).unwrap_or_default();
+        let mode = replies.first().and_then(|reply| {
+            let xdp = find_attribute(reply.get(header.len()..)?, libc::IFLA_XDP)?;
+            find_attribute(&xdp, IFLA_XDP_ATTACHED)
+        });
+        mode.is_some_and(|mode| mode != [XDP_ATTACHED_NONE])
+    }
+
     /// Sets an interface's sysctl `src_valid_mark` by netlink, because a container's `/proc/sys` is read-only.
     /// The attributes are encoded here, because `netlink_packet_route` cannot encode the value zero.
     pub(super) fn set_source_marks(&self, link: &str, is_on: bool) -> io::Result<()> {
@@ -118,6 +134,13 @@ fn neighbor(link: u32, address: IpAddr) -> NeighbourMessage {
         .attributes
         .push(NeighbourAttribute::Destination(address.into()));
     message
+}
+
+/// The value of the first netlink attribute of this kind.
+pub(super) fn find_attribute(attributes: &[u8], kind: u16) -> Option<Vec<u8>> {
+    let mut attributes = NlasIterator::new(attributes).map_while(Result::ok);
+    let found = attributes.find(|attribute| attribute.kind() == kind)?;
+    Some(found.value().to_vec())
 }
 
 pub(super) fn encode(message: &impl Emitable) -> Vec<u8> {

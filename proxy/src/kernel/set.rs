@@ -41,7 +41,9 @@ pub(super) const REPLY_FIELDS: [Field; 5] = [
 pub(super) const fn result_fields(checkpoint: Checkpoint) -> [Field; 2] {
     let id = match checkpoint {
         Checkpoint::Replied | Checkpoint::Answered | Checkpoint::Refused => Field::DestinationPort,
-        Checkpoint::Returned | Checkpoint::AckReturned | Checkpoint::Delivered => Field::SourcePort,
+        Checkpoint::Returned | Checkpoint::AckReturned | Checkpoint::Delivered | Checkpoint::Untracked => {
+            Field::SourcePort
+        }
     };
     [id, constant(checkpoint as u32)]
 }

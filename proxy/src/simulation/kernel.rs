@@ -242,6 +242,11 @@ impl Backend for Kernel {
         Ok(())
     }
 
+    fn renew_bypass(&mut self) -> Option<Cause> {
+        // The model's nodes run kube-proxy.
+        None
+    }
+
     fn verify(&mut self) -> bool {
         let is_deleted = self.machine.borrow().netfilter.steering.is_none();
         self.applied.take_if(|_| is_deleted).is_none()

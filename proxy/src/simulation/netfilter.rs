@@ -259,7 +259,7 @@ impl Netfilter {
                 let position = Set::BOUNDED.iter().position(|it| *it == set).unwrap();
                 (Set::Overflows, Element::Number(position as u32), None, true)
             }
-            Statement::Pass(at) if at >= Checkpoint::Replied => (
+            Statement::Pass(at) if (Checkpoint::Replied..=Checkpoint::Refused).contains(&at) => (
                 Set::Results,
                 Element::Result(packet.destination.port(), at),
                 None,

@@ -53,6 +53,7 @@ impl Proxy {
             node: api::name(number),
             probe_port: PROBE_PORT,
             masquerades,
+            bypasses_cilium: false,
             masquerade_mark: 0x4000,
             grace: GRACE,
             heartbeat_timeout: heartbeat_timeout(round),

@@ -1,5 +1,5 @@
 //! Safe wrappers for the system calls that `nix` and `socket2` do not cover. This is the only `unsafe` code in this
-//! crate. FerroLB's other `unsafe` code is in `runtime/src/memory.rs`.
+//! crate.
 //!
 //! Each function wraps one call and holds no policy.
 

@@ -8,6 +8,10 @@ args:
 {{- if .Values.datapath.masquerade }}
 - --masquerade
 {{- end }}
+{{- if .Values.datapath.cilium }}
+- --cilium
+- --bpf-directory=/bpf
+{{- end }}
 {{- include "ferrolb.flags" (dict
   "probe-port" .Values.datapath.probePort
   "probe-interval-ms" (include "ferrolb.probeIntervalMs" .)
@@ -21,5 +25,10 @@ env:
 {{- include "ferrolb.oldPodFile" . | nindent 0 }}
 {{- include "ferrolb.env" $pod | nindent 0 }}
 resources: {{- .Values.datapath.resources | default dict | toYaml | nindent 2 }}
-securityContext: {{- include "ferrolb.securityContext" (list $pod "NET_ADMIN" "NET_RAW" "IPC_LOCK") | nindent 2 }}
+securityContext: {{- include "ferrolb.securityContext" (prepend (include "ferrolb.proxyCapabilities" . | splitList " ") $pod) | nindent 2 }}
+{{- if .Values.datapath.cilium }}
+{{- /* The default AppArmor profile forbids writing below /sys. */}}
+volumeMounts:
+- {name: bpf, mountPath: /bpf}
+{{- end }}
 {{- end }}

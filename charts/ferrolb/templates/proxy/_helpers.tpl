@@ -10,3 +10,8 @@ Charts without datapath.resetGraceMs had a default of 40, which `helm upgrade --
 {{- end }}
 {{- $interval | default "" }}
 {{- end }}
+
+{{/* Takes the root context. The capabilities, separated by spaces. */}}
+{{- define "ferrolb.proxyCapabilities" -}}
+NET_ADMIN NET_RAW IPC_LOCK{{ if .Values.datapath.cilium }} BPF{{ end }}
+{{- end }}

@@ -31,4 +31,10 @@ spec:
       - name: proxy
         {{- $container | nindent 8 }}
         {{- include "ferrolb.hostProbes" (list $adminPort "/readyz?exclude=fallback") | nindent 8 }}
+      {{- if .Values.datapath.cilium }}
+      volumes:
+      # The bypass program and its maps, which outlive the pod.
+      - name: bpf
+        hostPath: {path: /sys/fs/bpf/ferrolb, type: DirectoryOrCreate}
+      {{- end }}
 {{- end }}

@@ -38,6 +38,8 @@ pub(crate) fn host(family: Family, node: usize) -> Host {
         heartbeat_timeout: Duration::from_millis(420),
         is_tracking_loose: true,
         has_ipvs: true,
+        has_cilium: false,
+        bypasses_cilium: false,
     }
 }
 

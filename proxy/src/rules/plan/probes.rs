@@ -34,12 +34,12 @@ use std::net::SocketAddr;
 use ferrolb_core::net::address::Family;
 
 use super::terms::{ACCEPT, DROP, RETURN, goto, phase};
-use crate::backend::probe::Checkpoint::{AckReturned, Answered, Delivered, Refused, Replied, Returned};
+use crate::backend::probe::Checkpoint::{self, AckReturned, Answered, Delivered, Refused, Replied, Returned};
 use crate::backend::probe::ProbeKind::{self, Ack, Direct, Masqueraded, Routed, Syn};
 use crate::rules::Statement::{
-    self, Add, Dnat, Enter, Forward, FromLoopback, HasPassed, HeartbeatTo, In, LeavesBy, NoTrack, NotTtl,
-    Pass, PathProbe, ProbeFrom, ProbeReply, ProbeTo, Proto, Refresh, RepliesToFlowIn, SetMark, SourceIn,
-    SourcePort, Tcp, TogglePort, Ttl, Untracked,
+    self, Add, Dnat, Enter, Forward, FromLoopback, HasMark, HasPassed, HeartbeatTo, In, LeavesBy, Masquerade,
+    NoTrack, NotTtl, Pass, PathProbe, ProbeFrom, ProbeReply, ProbeTo, Proto, Refresh, RepliesToFlowIn,
+    SetMark, SourceIn, SourcePort, Tcp, TogglePort, Ttl, Untracked,
 };
 use crate::rules::{Chain, NOTICE_TAG, Phase, Rule, Ruleset, Set, TcpFlags};
 use crate::steering::ids::node_id;
@@ -53,6 +53,9 @@ const ANY_PROBE: Statement = PathProbe(Syn, Routed);
 /// The TTL of a returned probe after this node has routed it toward a pod.
 const TTL_AFTER_ROUTING: u8 = Phase::Returned as u8 - 1;
 const HAS_PROBE_TTL: Statement = Ttl(TTL_AFTER_ROUTING..=Phase::Probe as u8);
+
+/// The packet mark by which Cilium recognizes the node's own traffic, which it admits to every local pod.
+const CILIUM_HOST_MARK: u32 = 0x0c00;
 
 /// Matches a trial's probe after this table has admitted it.
 pub(super) fn is_own_trial(host: &Host) -> Rule {
@@ -80,6 +83,19 @@ pub(crate) fn ruleset(host: &Host, targets: &BTreeMap<SocketAddr, u16>) -> Rules
         // The same rule restores the port afterwards.
         let hide = || vec![vec![HAS_PROBE_TTL, Untracked, PATH_PROBE_OR_TRIAL, TogglePort]];
         chains.extend([(Chain::BeforeIpvs, hide()), (Chain::AfterIpvs, hide())]);
+    }
+    if host.bypasses_cilium {
+        chains.push((Chain::BeforeConntrack, record_untracked(host)));
+    }
+    if has_trials && host.bypasses_cilium {
+        // There is no kube-proxy to masquerade the marked probes.
+        let rule = vec![
+            sent_by(host),
+            is_kind(Masqueraded),
+            HasMark(host.masquerade_mark),
+            Masquerade,
+        ];
+        chains.push((Chain::Masquerade, vec![rule]));
     }
     if has_trials {
         chains.extend([
@@ -153,6 +169,10 @@ fn returned(host: &Host, has_trials: bool) -> Vec<Rule> {
     // kube-proxy gives that source to the clients' packets that it masquerades.
     rules.push(vec![has_dummy_source(host), is_kind(Syn), Pass(Returned)]);
     rules.push(vec![has_dummy_source(host), is_kind(Ack), Pass(AckReturned)]);
+    if host.bypasses_cilium {
+        // The probe goes on to `record_untracked`, past Cilium's own raw table.
+        rules.push(vec![has_dummy_source(host), is_kind(Syn), ACCEPT]);
+    }
     if has_trials {
         rules.extend([
             // Only the first packet with a probe's ID may go on.
@@ -172,6 +192,18 @@ fn returned(host: &Host, has_trials: bool) -> Vec<Rule> {
     rules
 }
 
+/// Records whether a rule has exempted a returned path probe from conntrack, and drops the probe.
+fn record_untracked(host: &Host) -> Vec<Rule> {
+    let on_probe = |statements: &[Statement]| {
+        let is_probe = [phase(Phase::Returned), has_dummy_source(host), is_kind(Syn)];
+        [&is_probe[..], statements].concat()
+    };
+    vec![
+        on_probe(&[Untracked, Pass(Checkpoint::Untracked)]),
+        on_probe(&[DROP]),
+    ]
+}
+
 /// Translates a trial to the endpoint that it names, and drops one that names none.
 fn translate(host: &Host, targets: &BTreeMap<SocketAddr, u16>) -> Vec<Rule> {
     let mut rules = vec![
@@ -179,6 +211,15 @@ fn translate(host: &Host, targets: &BTreeMap<SocketAddr, u16>) -> Vec<Rule> {
         vec![sent_by(host), is_kind(Masqueraded), SetMark(host.masquerade_mark)],
     ];
     for (endpoint, number) in targets {
+        // A probe to a pod's closed port asks only whether the pod exists, which no network policy may hide.
+        if host.has_cilium && endpoint.port() == host.probe_port {
+            rules.push(vec![
+                ProbeTo(*number),
+                sent_by(host),
+                TRIAL,
+                SetMark(CILIUM_HOST_MARK),
+            ]);
+        }
         let to = |protocol| vec![ProbeTo(*number), sent_by(host), TRIAL, Dnat(protocol, *endpoint)];
         rules.extend([Protocol::Tcp, Protocol::Udp].map(to));
     }
