@@ -144,7 +144,7 @@ reasons! {
     }
 
     "Node faults":
-    "A [NodeState's faults](node-state.md#faults), and the label of `ferrolb_speaker_unconfirmed_checks_total`." {
+    "A [NodeState's faults](troubleshooting.md#node-faults), and the label of `ferrolb_speaker_unconfirmed_checks_total`." {
         NodeAddressMissing: Warning, "No interface has the Node's InternalIP, so other nodes cannot reach this one at it.",
             "Restore the address, or restart the kubelet with the new one. Give nodes static addresses.";
         InterfaceFailed: Warning, "The speaker has no packet sockets for these interfaces.",
@@ -193,12 +193,12 @@ reasons! {
         NodeRoute: Warning, "Tailscale, another VPN or a default route on another interface takes the replies.",
             "Route the clients' networks over the LAN, for example with tailscale set --accept-routes=false.";
         ConnectionsFail: Warning, "Handshakes through the node do not finish.",
-            "Allow replies from the VIP through every node. Only proxies of 0.4.0 and earlier step down for this.";
+            "Allow replies from the VIP through every node. Only an outdated ferrolb-proxy steps down for this.";
         NotOnSegment: Warning, "The pod's node has no address on the VIP's network.",
             "Give it an address on that network or VLAN, or run the pods on nodes that have one.";
         ProxyUnreachable: Warning, "The pod's node answers no probes.",
             "Run ferrolb-proxy there, on the same segment, and open UDP 7978.";
-        TooManyNodes: Warning, "A ferrolb-proxy of version 0.4 or older runs, and reaches only the 32 oldest Nodes.",
+        TooManyNodes: Warning, "An outdated ferrolb-proxy runs, and reaches only the 32 oldest Nodes.",
             "Finish the upgrade.";
         NoEndpoints: Warning, "The Service has no ready endpoint in a family.",
             "Check its pods and selector.";
@@ -445,7 +445,7 @@ reasons! {
 
     // New rows go at the end, because the discriminants of released variants must not change.
     "Nodes that stop serving":
-    "Further [faults of a NodeState](node-state.md#faults), and the Event of [endpoint withdrawal](ingress.md)." {
+    "Further [faults of a NodeState](troubleshooting.md#node-faults), and the Event of [endpoint withdrawal](ingress.md)." {
         ForwardingDisabled: Error, "IP forwarding is off, so the node cannot pass connections to pods.",
             "Set net.ipv4.conf.INTERFACE.forwarding, or net.ipv6.conf.all.forwarding, to 1, also in /etc/sysctl.d.";
         PodUnreachable: Warning, "These endpoints on the node refuse connections or cannot be reached, although Kubernetes lists them.",

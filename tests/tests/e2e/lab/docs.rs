@@ -6,6 +6,7 @@ mod fields;
 mod flags;
 mod metrics;
 mod site;
+mod troubleshooting;
 mod values;
 
 use std::{env, fs};
