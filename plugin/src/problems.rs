@@ -13,6 +13,7 @@ pub(crate) mod filters;
 mod installation;
 pub(crate) mod networks;
 pub(crate) mod nodes;
+pub(crate) mod policies;
 mod prefixes;
 
 use std::cell::LazyCell;

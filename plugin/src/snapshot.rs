@@ -2,6 +2,7 @@
 
 pub(crate) mod bgp;
 pub(crate) mod checks;
+pub(crate) mod cilium;
 pub(crate) mod control_plane;
 #[cfg(test)]
 pub(crate) mod fixture;
@@ -35,6 +36,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
 use kube::ResourceExt;
 
 use self::bgp::Bgp;
+use self::cilium::Cilium;
 use self::control_plane::ControlPlane;
 use self::health::Health;
 use self::installation::Installation;
@@ -69,6 +71,8 @@ pub(crate) struct Snapshot {
     /// What the Leases show, such as whether FerroLB still runs.
     pub(crate) health: Health,
     pub(crate) control_plane: ControlPlane,
+    /// `None` without Cilium, or if its ConfigMap could not be read.
+    pub(crate) cilium: Option<Cilium>,
     /// A warning for each optional resource that could not be listed.
     pub(crate) skipped: Vec<Finding>,
 }
@@ -128,12 +132,13 @@ impl Snapshot {
 
     /// Like [`Self::read`], with all other objects that the search for problems uses, as far as the user may list them.
     pub(crate) async fn read_all(client: &Client) -> Result<Self> {
-        let (snapshot, slices, policies, leases, pods) = tokio::join!(
+        let (snapshot, slices, policies, leases, pods, mut cilium) = tokio::join!(
             Self::read(client),
             client.list::<EndpointSlice>(Selector::ALL),
             client.list::<NetworkPolicy>(Selector::ALL),
             client.list::<Lease>(Selector::ALL),
             ControlPlane::list(client),
+            Cilium::read(client),
         );
         let mut snapshot = snapshot?;
         snapshot.skipped.extend(snapshot.node_states.skipped.take());
@@ -153,6 +158,14 @@ impl Snapshot {
         if let Some(pods) = snapshot.optional("Control plane VIP", pods) {
             snapshot.control_plane = ControlPlane::read(client, &snapshot.nodes, &pods).await;
         }
+        if let Some(cilium) = &mut cilium
+            && let Err(error) = cilium.read_policies(client).await
+        {
+            snapshot
+                .skipped
+                .push(Finding::skipped("Cilium's network policies", &error));
+        }
+        snapshot.cilium = cilium;
         Ok(snapshot)
     }
 
@@ -241,6 +254,14 @@ impl Snapshot {
     /// Whether the control plane VIP is the only part of FerroLB in the cluster.
     pub(crate) fn has_only_control_plane(&self) -> bool {
         self.lacks_crds && self.installation.workloads.is_empty() && self.control_plane.is_installed()
+    }
+
+    /// The name of the program that forwards the connections which the datapath does not steer.
+    pub(crate) fn service_proxy(&self) -> &'static str {
+        match self.cilium.as_ref().and_then(Cilium::replaces_kube_proxy) {
+            Some(true) => "Cilium",
+            _ => "kube-proxy",
+        }
     }
 
     pub(crate) fn pool_of(&self, claim: &AddressClaim) -> Option<&AddressPool> {

@@ -1,6 +1,7 @@
 //! `doctor`: the problems of `status`, and the setup mistakes that no object reports.
 
 mod bgp_speakers;
+pub(super) mod cilium;
 mod connect;
 mod coverage;
 mod crds;
@@ -58,9 +59,10 @@ async fn check(client: &Client, snapshot: &Snapshot) -> Vec<Finding> {
         let others = others.unwrap_or_else(|error| vec![Finding::skipped(OTHER_SERVICES, &error)]);
         return [others, problems::all(snapshot, None)].concat();
     }
-    let (crds, balancers, speakers, kube_proxy, security, secret, full_nodes, logs, others) = tokio::join!(
+    let (crds, balancers, cilium, speakers, kube_proxy, security, secret, full_nodes, logs, others) = tokio::join!(
         crds::check(client, snapshot),
         neighbors::check_load_balancers(client, snapshot),
+        cilium::check(client, snapshot),
         bgp_speakers::check(client, snapshot),
         neighbors::check_kube_proxy(client),
         pod_security::check(client, snapshot),
@@ -73,6 +75,7 @@ async fn check(client: &Client, snapshot: &Snapshot) -> Vec<Finding> {
     for (check, result) in [
         ("CRDs", crds),
         ("Other load balancers", balancers),
+        ("Cilium's pools and announcements", cilium),
         ("Other BGP speakers", speakers),
         ("kube-proxy", kube_proxy),
         ("Pod security", security),

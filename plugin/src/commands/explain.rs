@@ -432,9 +432,9 @@ fn describe_path(snapshot: &Snapshot, service: &Service) -> String {
     } else {
         "endpoints on any node"
     };
-    let by_kube_proxy = format!("kube-proxy on {entry} forwards to {endpoints}");
+    let by_service_proxy = format!("{} on {entry} forwards to {endpoints}", snapshot.service_proxy());
     let Some(condition) = service_condition(service, datapath::CONDITION) else {
-        return by_kube_proxy;
+        return by_service_proxy;
     };
     let steered = format!("FerroLB's datapath steers from {entry} to the pods' nodes, which");
     let path = if condition.reason == datapath::MASQUERADED {
@@ -445,7 +445,7 @@ fn describe_path(snapshot: &Snapshot, service: &Service) -> String {
     } else if condition.status == "Unknown" {
         "Unknown".to_owned()
     } else {
-        by_kube_proxy
+        by_service_proxy
     };
     format!("{path}. Datapath {}: {}", condition.reason, condition.message)
 }

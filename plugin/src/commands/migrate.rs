@@ -3,7 +3,7 @@
 //! [`collect`] gathers objects and Helm values, the [`Product`] reads them into a [`config::Config`], [`convert`]
 //! writes that as AddressPools and BGP objects, and the controller's allocator runs on the pools.
 //!
-//! The *cut-over* is the switch from the old product to FerroLB, which [`cut_over`] automates for MetalLB.
+//! The *cut-over* is the switch from the old product to FerroLB, which [`cut_over`] automates for MetalLB and Cilium.
 //!
 //! For example, a Service has 192.0.2.10 from a MetalLB pool. If the allocator would give it the same address from
 //! the converted pool, the report lists it as unchanged. Otherwise it gets an `AddressChanges` finding.
@@ -49,6 +49,7 @@ use serde_json::Value;
 pub(super) use self::args::Command;
 use self::bgp::Bgp;
 use self::coverage::Coverage;
+use self::cut_over::Predecessor;
 use self::product::Product;
 use self::source::Source;
 use crate::args::{Connection, Depth};
@@ -83,7 +84,12 @@ pub(super) async fn run(command: &Command, connection: &Connection, format: Opti
     let (product, input) = match command {
         Command::Metallb(flags) => (&metallb::PRODUCT, &flags.input),
         Command::KubeVip(input) => (&kube_vip::PRODUCT, input),
-        Command::Cilium(input) => (&cilium::PRODUCT, input),
+        Command::Cilium(flags) => (&cilium::PRODUCT, &flags.input),
+    };
+    let cut_over = match command {
+        Command::Metallb(flags) if flags.cut_over => Some((Predecessor::MetalLb, flags.wait)),
+        Command::Cilium(flags) if flags.cut_over => Some((Predecessor::Cilium, flags.wait)),
+        _ => None,
     };
     let namespace = connection.namespace.as_deref();
     let migration = if input.filename.is_empty() {
@@ -96,11 +102,10 @@ pub(super) async fn run(command: &Command, connection: &Connection, format: Opti
         {
             migration.findings.insert(0, finding);
         }
-        if let Command::Metallb(flags) = command
-            && flags.cut_over
+        if let Some((predecessor, wait)) = cut_over
             && !migration.pools.is_empty()
         {
-            cut_over::run(&client, source, &mut migration, flags.wait).await?;
+            cut_over::run(&client, predecessor, source, &mut migration, wait).await?;
         }
         migration
     } else {

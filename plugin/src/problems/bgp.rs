@@ -198,8 +198,9 @@ fn of_interface(snapshot: &Snapshot, peer: &Peer) -> Option<Finding> {
         return None;
     }
     let message = format!(
-        "The datapath does not steer the router's traffic, which arrives on {}. kube-proxy serves it, so connections can break when a node comes or goes.",
-        short_list(&unsteered, MAX_NAMES)
+        "The datapath does not steer the router's traffic, which arrives on {}. {} serves it, so connections can break when a node comes or goes.",
+        short_list(&unsteered, MAX_NAMES),
+        snapshot.service_proxy()
     );
     let object = format!("BGPPeer {}", peer.name);
     Some(Finding::new(Reason::BGPInterfaceNotSteered, object, message))

@@ -119,7 +119,8 @@ fn on_unreachable_nodes(
         return None;
     } else {
         format!(
-            "kube-proxy sends some {family} connections to endpoints on unreachable nodes ({lost}), where they may time out."
+            "{} sends some {family} connections to endpoints on unreachable nodes ({lost}), where they may time out.",
+            snapshot.service_proxy()
         )
     };
     Some(Finding::new(

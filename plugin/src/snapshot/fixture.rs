@@ -274,6 +274,21 @@ pub(crate) fn condition(type_: &str, status: &str, reason: &str) -> Value {
     })
 }
 
+/// Cilium in place of kube-proxy, with these `KEY=VALUE` words in its ConfigMap.
+pub(crate) fn cilium(settings: &str) -> super::cilium::Cilium {
+    let words = ["kube-proxy-replacement=true"]
+        .into_iter()
+        .chain(settings.split_whitespace());
+    let pairs = words.map(|word| word.split_once('=').unwrap());
+    super::cilium::Cilium {
+        namespace: "kube-system".to_owned(),
+        settings: pairs
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
+            .collect(),
+        policies: Some(Vec::new()),
+    }
+}
+
 /// A Deployment with one ready pod.
 pub(crate) fn workload(name: &str, container: &Value) -> Workload {
     let object = json!({

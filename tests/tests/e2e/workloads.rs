@@ -63,3 +63,37 @@ pub(crate) async fn replicas(lab: &Lab, namespace: &str, name: &str) -> Result<i
         .and_then(|spec| spec.replicas)
         .context("no replicas")
 }
+
+/// Creates the CRDs of Cilium's pools and announcement policies.
+pub(crate) fn create_cilium_crds(lab: &Lab) -> Result<()> {
+    for resource in [
+        ["CiliumLoadBalancerIPPool", "ciliumloadbalancerippools", "v2"],
+        [
+            "CiliumL2AnnouncementPolicy",
+            "ciliuml2announcementpolicies",
+            "v2alpha1",
+        ],
+    ] {
+        create_crd(lab, "cilium.io", "Cluster", resource)?;
+    }
+    Ok(())
+}
+
+/// Creates another product's CRD, which admits any fields.
+pub(crate) fn create_crd(
+    lab: &Lab,
+    group: &str,
+    scope: &str,
+    [kind, plural, version]: [&str; 3],
+) -> Result<()> {
+    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+    let crd = json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": format!("{plural}.{group}")},
+        "spec": {
+            "group": group, "scope": scope, "names": {"kind": kind, "plural": plural},
+            "versions": [{"name": version, "served": true, "storage": true, "schema": schema}],
+        },
+    });
+    lab.apply(&crd.to_string())
+}

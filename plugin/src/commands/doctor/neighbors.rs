@@ -4,7 +4,6 @@ use anyhow::Result;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt;
-use kube::api::DynamicObject;
 use serde_json::Value;
 
 use super::k3s;
@@ -13,9 +12,6 @@ use crate::finding::{Finding, Reason};
 use crate::manifests::{self, text};
 use crate::snapshot::Snapshot;
 use crate::snapshot::workload::Workload;
-
-pub(crate) const CILIUM_POOL: &str = "CiliumLoadBalancerIPPool";
-pub(crate) const CILIUM_POOL_VERSIONS: &[&str] = &["v2", "v2alpha1"];
 
 /// Talos generates kube-proxy's ConfigMap from the machine configuration, and ends its name with a checksum.
 const TALOS_CONFIG_PREFIX: &str = "kube-proxy-config-";
@@ -54,21 +50,16 @@ pub(super) async fn check_load_balancers(client: &Client, snapshot: &Snapshot) -
     let mut workloads = Workload::list(client, Selector::ALL).await?;
     // The snapshot reports it if these pods cannot be listed.
     workloads.extend(Workload::static_pods(client).await.unwrap_or_default());
-    let pools = client.list_foreign("cilium.io", CILIUM_POOL, CILIUM_POOL_VERSIONS, Selector::ALL);
-    Ok(load_balancers(snapshot, &workloads, &pools.await?))
+    Ok(load_balancers(snapshot, &workloads))
 }
 
 /// Reports the load balancers that compete with FerroLB for the Services without a class.
-fn load_balancers(
-    snapshot: &Snapshot,
-    workloads: &[Workload],
-    cilium_pools: &[DynamicObject],
-) -> Vec<Finding> {
+fn load_balancers(snapshot: &Snapshot, workloads: &[Workload]) -> Vec<Finding> {
     if !snapshot.installation.classes().handle_unset {
         return Vec::new();
     }
     let mut findings = k3s::check_service_lb(snapshot, workloads);
-    for (object, product) in competitors(workloads, cilium_pools) {
+    for (object, product) in competitors(workloads) {
         let message = format!(
             "{} also serves LoadBalancer Services that have no class.",
             product.title()
@@ -89,18 +80,12 @@ fn load_balancers(
     findings
 }
 
-/// Each object that shows a competitor to be active, by its kind and name.
-pub(crate) fn competitors(
-    workloads: &[Workload],
-    cilium_pools: &[DynamicObject],
-) -> Vec<(String, Competitor)> {
+/// Each workload that shows a competitor to be active, by its kind and name. Cilium's run in any case.
+pub(crate) fn competitors(workloads: &[Workload]) -> Vec<(String, Competitor)> {
     let running = workloads.iter().filter(|workload| workload.is_running());
-    let others = running.filter_map(|workload| Some((workload.to_string(), product(workload)?)));
-    // Even a disabled pool starts Cilium's allocator, which removes every address outside its enabled pools.
-    let cilium = cilium_pools
-        .iter()
-        .map(|pool| (format!("{CILIUM_POOL} {}", pool.name_any()), Competitor::Cilium));
-    others.chain(cilium).collect()
+    running
+        .filter_map(|workload| Some((workload.to_string(), product(workload)?)))
+        .collect()
 }
 
 /// The load balancer that a workload runs for Services without a class.
@@ -219,30 +204,20 @@ mod tests {
         ] {
             let workloads = [workload(name, &container)];
             let mut snapshot = healthy();
-            assert_eq!(
-                load_balancers(&snapshot, &workloads, &[]).len(),
-                count,
-                "{container}"
-            );
+            assert_eq!(load_balancers(&snapshot, &workloads).len(), count, "{container}");
             snapshot.installation.workloads[0] =
                 workload("controller", &json!({"args": ["--handle-unset-class=false"]}));
-            assert_eq!(load_balancers(&snapshot, &workloads, &[]), []);
+            assert_eq!(load_balancers(&snapshot, &workloads), []);
         }
-        let cilium = [json!({}), json!({"spec": {"disabled": true}})];
-        let cilium = cilium.map(|pool| serde_json::from_value(pool).unwrap());
-        assert_eq!(load_balancers(&healthy(), &[], &cilium).len(), 2);
     }
 
     #[test]
     fn suggests_the_migration_while_no_pool_exists() {
         let metallb = [workload("a", &json!({"image": "metallb/controller:v0.15.2"}))];
         let mut snapshot = healthy();
-        assert_eq!(
-            load_balancers(&snapshot, &metallb, &[])[0].severity,
-            Severity::Error
-        );
+        assert_eq!(load_balancers(&snapshot, &metallb)[0].severity, Severity::Error);
         snapshot.pools.clear();
-        let found = &load_balancers(&snapshot, &metallb, &[])[0];
+        let found = &load_balancers(&snapshot, &metallb)[0];
         assert_eq!(found.severity, Severity::Warning);
         assert!(format!("{found:?}").contains("migrate metallb"), "{found:?}");
     }

@@ -67,7 +67,7 @@ impl Survival {
                     "All its ready pods are on {node}, and Kubernetes takes about six minutes to replace them. Run 2 replicas with topologySpreadConstraints on kubernetes.io/hostname. If only one may run, set tolerationSeconds: 10 for node.kubernetes.io/unreachable and not-ready, which takes about a minute, and needs a surviving control plane node and storage that other nodes reach"
                 )),
                 _ => entry_node(&without_entry_node, address).is_none().then(|| format!(
-                    "Only {entry} can announce {address}. Remove another node's obstacle, as listed for the address"
+                    "Only {entry} can announce {address}. Make another node eligible; each one's reason is listed for the address"
                 )),
             };
             if let Some(weakness) = weakness {

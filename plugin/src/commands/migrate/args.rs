@@ -11,7 +11,7 @@ pub(crate) enum Command {
     /// Print AddressPools for kube-vip's configuration, with the same report
     KubeVip(Input),
     /// Print AddressPools for Cilium's IP pools and L2 announcement policies, with the same report
-    Cilium(Input),
+    Cilium(Cilium),
 }
 
 #[derive(Debug, clap::Args)]
@@ -28,6 +28,17 @@ pub(crate) struct MetalLb {
     #[command(flatten)]
     pub(super) input: Input,
     /// Also create the objects, and wait until FerroLB announces every address. Stop MetalLB's controller first. With BGP, it takes two runs and interrupts traffic
+    #[arg(long, conflicts_with_all = ["filename", "recursive"])]
+    pub(super) cut_over: bool,
+    #[command(flatten)]
+    pub(super) wait: Wait,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Cilium {
+    #[command(flatten)]
+    pub(super) input: Input,
+    /// Also create the pools, and wait until FerroLB announces every address, on Cilium's node where possible. Stop Cilium's operator first
     #[arg(long, conflicts_with_all = ["filename", "recursive"])]
     pub(super) cut_over: bool,
     #[command(flatten)]

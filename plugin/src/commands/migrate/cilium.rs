@@ -236,14 +236,16 @@ fn check_settings(source: &Source, findings: &mut Vec<Finding>) -> bool {
             text(&values.tree, "/defaultLBServiceIPAM"),
         )
     });
+    let has_bgp = source.objects.iter().any(advertises_services);
     let mut is_announcing = true;
     for (object, is_off, ipam) in config_maps.chain(values) {
         if is_off && source.objects.iter().any(|object| object.is(GROUP, POLICY)) {
             is_announcing = false;
             let message = format!("L2 announcements are disabled, so each {POLICY} is ignored.");
-            let finding = Finding::new(Reason::Superseded, object.describe(), message);
-            findings
-                .push(finding.with_fix("To convert them anyway, pass them with -f, without this object."));
+            let fix = "Set l2announcements.enabled=true in Cilium's values until the migration is complete. If the policies are unused, delete them. To convert them anyway, pass them with -f, without this object.";
+            // Without BGP, nothing would announce the converted pools.
+            let finding = Finding::new(Reason::Superseded, object.describe(), message).error_if(!has_bgp);
+            findings.push(finding.with_fix(fix));
         }
         if !["", "lbipam"].contains(&ipam) {
             let message = format!(

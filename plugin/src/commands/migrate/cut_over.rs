@@ -1,7 +1,7 @@
-//! Creates the pools so that FerroLB adopts every address, while MetalLB's speakers still answer.
+//! Creates the pools so that FerroLB adopts every address, while MetalLB or Cilium still answers.
 //!
 //! Only the node that announces an address has the conntrack entries of its connections, so the address must stay
-//! there. The pools therefore start without `layer2`, and get it once each claim is pinned to MetalLB's node.
+//! there. The pools therefore start without `layer2`, and get it once each claim is pinned to that node.
 //! BGP cannot overlap in this way; see [`sessions`].
 //!
 //! For example, MetalLB announces a Service's address on n2, and the user has stopped MetalLB's controller:
@@ -37,9 +37,49 @@ use crate::snapshot::Snapshot;
 use crate::snapshot::workload::Workload;
 use crate::{manifests, problems};
 
+/// The load balancer that announces the addresses until FerroLB does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Predecessor {
+    MetalLb,
+    Cilium,
+}
+
+impl Predecessor {
+    const fn title(self) -> &'static str {
+        match self {
+            Self::MetalLb => "MetalLB",
+            Self::Cilium => "Cilium",
+        }
+    }
+
+    /// The part that allocates addresses, which must stop before the cut-over.
+    const fn controller(self) -> &'static str {
+        match self {
+            Self::MetalLb => "MetalLB's controller",
+            Self::Cilium => "Cilium's operator",
+        }
+    }
+
+    /// The part that announces addresses, which must run until the cut-over is complete.
+    const fn announcer(self) -> &'static str {
+        match self {
+            Self::MetalLb => "MetalLB's speakers",
+            Self::Cilium => "Cilium's announcements",
+        }
+    }
+
+    const fn next_step(self) -> &'static str {
+        match self {
+            Self::MetalLb => "Stop MetalLB's speakers.",
+            Self::Cilium => "Delete Cilium's pools, end its announcements, and then start its operator.",
+        }
+    }
+}
+
 /// Performs the cut-over, and adds the outcome to `migration`. Changes nothing if `migration` already has an error.
 pub(super) async fn run(
     client: &Client,
+    predecessor: Predecessor,
     source: Source,
     migration: &mut Migration,
     wait: Wait,
@@ -52,7 +92,9 @@ pub(super) async fn run(
     } = source;
     snapshot.require_crds()?;
     migration.findings.extend(problems::of_installation(&snapshot));
-    migration.findings.extend(check_controller(controller));
+    migration
+        .findings
+        .extend(check_controller(predecessor, controller));
     // Plan the switch of the BGP sessions. The result is `None` if the cut-over is for layer 2 alone.
     let sessions = Sessions::prepare(client, &snapshot, &namespace, migration, wait).await;
     let sessions = sessions.context("nothing was changed")?;
@@ -95,22 +137,43 @@ pub(super) async fn run(
         snapshot.add_pool(parse(&planned));
     }
     let Some(sessions) = sessions else {
-        return switch_layer2(client, &mut snapshot, &staged, migration, wait)
-            .await
-            .context(INTERRUPTED);
+        let announcer = predecessor.announcer();
+        return switch_layer2(
+            client,
+            predecessor,
+            &namespace,
+            &mut snapshot,
+            &staged,
+            migration,
+            wait,
+        )
+        .await
+        .with_context(|| format!("the cut-over is incomplete; keep {announcer} running and run this again"));
     };
     let steps = async {
         // The sessions come first, because the routers have no routes if MetalLB's have ended.
         sessions.start(client, &migration.bgp).await?;
-        switch_layer2(client, &mut snapshot, &staged, migration, wait).await?;
+        switch_layer2(
+            client,
+            predecessor,
+            &namespace,
+            &mut snapshot,
+            &staged,
+            migration,
+            wait,
+        )
+        .await?;
         sessions.finish(client, &mut snapshot, migration, wait).await
     };
     steps.await.context("the cut-over is incomplete; run this again")
 }
 
-fn check_controller(controller: Option<Workload>) -> Option<Finding> {
+fn check_controller(predecessor: Predecessor, controller: Option<Workload>) -> Option<Finding> {
     let Some(controller) = controller else {
-        let message = "No Deployment looks like MetalLB's controller, so it is assumed to be stopped.";
+        let message = format!(
+            "No Deployment looks like {}, so it is assumed to be stopped.",
+            predecessor.controller()
+        );
         return Some(Finding::new(Reason::ControllerNotFound, "Cluster", message));
     };
     if !controller.is_running() {
@@ -125,9 +188,12 @@ fn check_controller(controller: Option<Workload>) -> Option<Finding> {
     )
 }
 
-/// Applies the `staged` pools, and then the final ones, which the snapshot already has.
+/// Applies the `staged` pools, and then the final ones, which the snapshot already has. `namespace` is the
+/// predecessor's.
 async fn switch_layer2(
     client: &Client,
+    predecessor: Predecessor,
+    namespace: &str,
     snapshot: &mut Snapshot,
     staged: &[Value],
     migration: &mut Migration,
@@ -150,29 +216,42 @@ async fn switch_layer2(
     wait::for_claims(client, snapshot, wait, |now| unclaimed(now, &to_adopt).is_empty()).await?;
     let late = unclaimed(snapshot, &to_adopt);
     if !late.is_empty() {
-        time_out(migration, &late, "FerroLB's controller did not adopt it", wait);
+        time_out(
+            predecessor,
+            migration,
+            &late,
+            "FerroLB's controller did not adopt it",
+            wait,
+        );
         return Ok(());
     }
 
-    // Pin each address that has no owner yet to the node on which MetalLB announces it.
+    // Pin each address that has no owner yet to the node on which the predecessor announces it.
     let addresses = unowned(snapshot);
-    let pins = Pins::set(client, snapshot, addresses).await?;
+    let pins = Pins::set(client, predecessor, namespace, snapshot, addresses).await?;
     for pool in &migration.pools {
         apply(client, pool).await?;
     }
     let is_done = |now: &Snapshot| unowned(now).is_empty() && pins.have_settled(now);
     wait::for_claims(client, snapshot, wait, is_done).await?;
     migration.findings.extend(pins.warnings(snapshot));
-    pins::remove(client, snapshot).await?;
+    migration.findings.extend(pins.remove(client, snapshot).await?);
 
     let late = unowned(snapshot);
     if late.is_empty() {
         migration.conclusion = format!(
-            "Addresses that FerroLB now announces: {}. Stop MetalLB's speakers.",
-            expected.len()
+            "Addresses that FerroLB now announces: {}. {}",
+            expected.len(),
+            predecessor.next_step()
         );
     } else {
-        time_out(migration, &late, "No FerroLB speaker announced it", wait);
+        time_out(
+            predecessor,
+            migration,
+            &late,
+            "No FerroLB speaker announced it",
+            wait,
+        );
     }
     Ok(())
 }
@@ -186,14 +265,22 @@ fn unclaimed<'a>(now: &Snapshot, addresses: impl IntoIterator<Item = &'a IpAddr>
     addresses.into_iter().copied().filter(is_vacant).collect()
 }
 
-fn time_out(migration: &mut Migration, addresses: &[IpAddr], what: &str, wait: Wait) {
+fn time_out(
+    predecessor: Predecessor,
+    migration: &mut Migration,
+    addresses: &[IpAddr],
+    what: &str,
+    wait: Wait,
+) {
     migration.findings.extend(addresses.iter().map(|address| {
         let message = format!("{what} within {:?}.", wait.timeout);
         Finding::new(Reason::Timeout, format!("Address {address}"), message)
             .with_fix(format!("See the cause with: kubectl ferrolb explain {address}"))
     }));
-    migration.conclusion =
-        "The pools exist. Keep MetalLB's speakers running, fix the errors and run this again.".to_owned();
+    migration.conclusion = format!(
+        "The pools exist. Keep {} running, fix the errors and run this again.",
+        predecessor.announcer()
+    );
 }
 
 /// The pool without announcements and without `autoAssign`. Pools are created one at a time. With `autoAssign`, the
@@ -206,8 +293,6 @@ fn staged_form(pool: &Value) -> Value {
     }
     pool
 }
-
-const INTERRUPTED: &str = "the cut-over is incomplete; keep MetalLB's speakers running and run this again";
 
 async fn apply(client: &Client, object: &Value) -> Result<DynamicObject> {
     server_side_apply(client, object, PatchParams::apply(FIELD_MANAGER)).await

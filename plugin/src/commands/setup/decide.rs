@@ -3,6 +3,7 @@
 //! The cluster is prepared first, then FerroLB starts, and only then does another load balancer stop. FerroLB leaves
 //! Services alone until it has a pool, so a pool that affects existing Services comes last, and is not in the values.
 
+mod cilium;
 mod cut_over;
 mod datapath;
 mod install;
@@ -18,6 +19,8 @@ use anyhow::Result;
 use self::pool::Pool;
 use super::facts::Facts;
 use super::plan::Plan;
+use crate::commands::doctor::cilium::{Conflict, node_ipam_conflict};
+use crate::commands::doctor::neighbors::Competitor;
 use crate::finding;
 
 pub(super) fn plan(facts: &Facts, ranges: &[String]) -> Result<Plan> {
@@ -29,7 +32,6 @@ pub(super) fn plan(facts: &Facts, ranges: &[String]) -> Result<Plan> {
     let pool = pool::choose(facts, ranges, &mut plan.findings)?;
     pool::set_values(facts, &pool, &mut plan);
     let datapath = datapath::choose(facts, &mut plan);
-    masquerade::choose(facts, datapath, &mut plan);
     prepare::leave_room(facts, datapath, &mut plan);
     monitoring::choose(facts, &mut plan);
 
@@ -61,11 +63,28 @@ fn take_over(facts: &Facts, pool: &Pool, plan: &mut Plan) {
             .get(competitor)
             .is_some_and(|preview| preview.has_pools && preview.errors.is_empty())
     });
+    let objects = &facts.cilium_objects;
+    let replaces_cilium = facts.competitors().contains(&Competitor::Cilium);
     if gets_pools {
         k3s::remove_service_lb(facts, plan);
+        end_conflicts(node_ipam_conflict(&facts.snapshot), plan);
+    }
+    if !replaces_cilium {
+        end_conflicts(objects.pool_conflicts(&facts.snapshot), plan);
     }
     for competitor in facts.competitors() {
         cut_over::add_steps(facts, competitor, plan);
     }
     pool::create_last(facts, pool, plan);
+    // Cilium may be what announces the Services until FerroLB does. Its own cut-over ends its announcements.
+    if gets_pools && !replaces_cilium {
+        end_conflicts(objects.policy_conflicts(&facts.snapshot), plan);
+    }
+}
+
+fn end_conflicts(conflicts: impl IntoIterator<Item = Conflict>, plan: &mut Plan) {
+    for conflict in conflicts {
+        let text = format!("{}: {} {}.", conflict.object, conflict.message, conflict.cure);
+        plan.step(text, conflict.commands);
+    }
 }

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1::{ConfigMap, NodeSystemInfo, Pod};
 use kube::api::DynamicObject;
 
+use crate::commands::doctor::cilium;
 use crate::commands::doctor::k3s::{self, ServiceLb};
 use crate::commands::doctor::neighbors::{self, Competitor};
 use crate::commands::migrate::Preview;
@@ -22,8 +23,7 @@ pub(super) struct Facts {
     /// The AddressPools as they are stored, including any fields that this release does not know.
     pub(super) stored_pools: Vec<DynamicObject>,
     pub(super) kube_proxy_config: Option<ConfigMap>,
-    pub(super) cilium_config: BTreeMap<String, String>,
-    pub(super) cilium_pools: Vec<DynamicObject>,
+    pub(super) cilium_objects: cilium::Objects,
     pub(super) felix_configs: Vec<DynamicObject>,
     pub(super) prometheuses: Vec<DynamicObject>,
     /// What `migrate` reports for each competitor that it could read.
@@ -99,8 +99,11 @@ impl Facts {
         if !self.snapshot.installation.classes().handle_unset {
             return Vec::new();
         }
-        let found = neighbors::competitors(&self.workloads, &self.cilium_pools);
+        let found = neighbors::competitors(&self.workloads);
         let mut competitors = Vec::from_iter(found.into_iter().map(|(_, competitor)| competitor));
+        if self.cilium_objects.are_pools_in_use(&self.snapshot) {
+            competitors.push(Competitor::Cilium);
+        }
         competitors.sort_unstable();
         competitors.dedup();
         competitors

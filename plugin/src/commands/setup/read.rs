@@ -2,17 +2,16 @@
 
 use anyhow::Result;
 use ferrolb_crds::{GROUP, VERSION};
-use k8s_openapi::api::core::v1::{ConfigMap, Node};
+use k8s_openapi::api::core::v1::Node;
 
 use super::facts::{Access, Facts, Gap, Topic};
 use crate::args::Connection;
 use crate::client::{Client, Endpoint, Selector};
-use crate::commands::doctor::neighbors::{self, CILIUM_POOL, CILIUM_POOL_VERSIONS};
-use crate::commands::doctor::pod_security;
+use crate::commands::doctor::{cilium, neighbors, pod_security};
 use crate::commands::migrate;
 use crate::finding::Finding;
-use crate::snapshot::Snapshot;
 use crate::snapshot::workload::Workload;
+use crate::snapshot::{self, Snapshot};
 
 const ALL_TOPICS: &[Topic] = &[Topic::Addresses, Topic::ServiceProxy];
 
@@ -36,19 +35,26 @@ pub(super) async fn facts(connection: &Connection) -> Result<Facts> {
     let client = &Client::connect(connection).await?;
     // Every user may read this list. Without it, a product that is absent would look like a missing permission.
     let groups = client.send(client.kube.list_api_groups()).await?.groups;
+    let is_served = |group: &str| groups.iter().any(|served| served.name == group);
+    let cilium_objects = async {
+        if !is_served(snapshot::cilium::GROUP) {
+            return Ok(cilium::Objects::default());
+        }
+        cilium::Objects::read(client).await
+    };
     let custom = async |group: &str, kind: &str, versions: &[&str]| {
-        if groups.iter().all(|served| served.name != group) {
+        if !is_served(group) {
             return Ok(Vec::new());
         }
         client.list_foreign(group, kind, versions, Selector::ALL).await
     };
     let mut gaps = Gaps::default();
-    let (workloads, static_pods, pods, pools, cilium_pools, felix, prometheuses) = tokio::join!(
+    let (workloads, static_pods, pods, pools, cilium_objects, felix, prometheuses) = tokio::join!(
         Workload::list(client, Selector::ALL),
         Workload::static_pods(client),
         client.readable(Selector::ALL),
         custom(GROUP, "AddressPool", &[VERSION]),
-        custom("cilium.io", CILIUM_POOL, CILIUM_POOL_VERSIONS),
+        cilium_objects,
         custom("crd.projectcalico.org", "FelixConfiguration", &["v1"]),
         custom("monitoring.coreos.com", "Prometheus", &["v1"]),
     );
@@ -57,7 +63,11 @@ pub(super) async fn facts(connection: &Connection) -> Result<Facts> {
         workloads: gaps.accept("Workloads", ALL_TOPICS, workloads),
         pods: gaps.accept("Room on the nodes", &[], pods),
         stored_pools: gaps.accept("AddressPools", &[Topic::Addresses], pools),
-        cilium_pools: gaps.accept("Cilium's pools", &[Topic::Addresses], cilium_pools),
+        cilium_objects: gaps.accept(
+            "Cilium's pools and announcements",
+            &[Topic::Addresses],
+            cilium_objects,
+        ),
         felix_configs: gaps.accept("Calico's mode", &[Topic::ServiceProxy], felix),
         prometheuses: gaps.accept("Prometheus", &[], prometheuses),
         access: access(connection)?,
@@ -68,11 +78,6 @@ pub(super) async fn facts(connection: &Connection) -> Result<Facts> {
         .extend(gaps.accept("Static pods", ALL_TOPICS, static_pods));
     let kube_proxy = neighbors::kube_proxy_config(client, facts.kube_proxies().first()).await;
     facts.kube_proxy_config = gaps.accept("kube-proxy's mode", &[Topic::ServiceProxy], kube_proxy);
-    if let Some(agent) = facts.cilium_agent() {
-        let config = config_map(client, &agent.namespace, "cilium-config").await;
-        let config = gaps.accept("Cilium's mode", &[Topic::ServiceProxy], config);
-        facts.cilium_config = config.and_then(|config| config.data).unwrap_or_default();
-    }
     let rejections = pod_security::check(client, &facts.snapshot).await;
     facts.rejects_speakers = !gaps.accept("Pod security", &[], rejections).is_empty();
     for competitor in facts.competitors() {
@@ -104,11 +109,6 @@ async fn snapshot(client: &Client, gaps: &mut Gaps) -> Snapshot {
         snapshot.add_node(node);
     }
     snapshot
-}
-
-async fn config_map(client: &Client, namespace: &str, name: &str) -> Result<Option<ConfigMap>> {
-    let config_maps = client.api::<ConfigMap>().constrain(namespace);
-    client.find(config_maps.get(name)).await
 }
 
 fn access(connection: &Connection) -> Result<Access> {

@@ -1,3 +1,4 @@
+mod cilium;
 mod datapath;
 mod k3s;
 
@@ -100,24 +101,6 @@ fn checks_kube_proxy_only_where_it_listens() {
 }
 
 #[test]
-fn cilium_rules_out_the_datapath_unless_it_leaves_services_to_kube_proxy() {
-    for (mode, enabled) in [("true", Some(false)), ("false", Some(true)), ("probe", None)] {
-        let mut facts = cluster(&[]);
-        facts
-            .workloads
-            .push(workload("cilium", &json!({"name": "cilium-agent"})));
-        facts
-            .cilium_config
-            .insert("kube-proxy-replacement".to_owned(), mode.to_owned());
-        assert_eq!(
-            values(&plan(&facts, RANGE))["datapath"]["enabled"].as_bool(),
-            enabled,
-            "{mode}"
-        );
-    }
-}
-
-#[test]
 fn refuses_harmful_ranges() {
     let mut facts = cluster(&[]);
     facts.access.server_address = "192.0.2.100".parse().ok();
@@ -215,16 +198,6 @@ fn an_installation_gets_only_suggestions_and_no_overlapping_pool() {
         reasons(&plan(&facts, "192.0.2.205-192.0.2.220").findings),
         ["Overlap"]
     );
-}
-
-#[test]
-fn a_disabled_cilium_pool_rules_out_a_new_pool() {
-    let mut facts = cluster(&[]);
-    let disabled = json!({"metadata": {"name": "old"}, "spec": {"disabled": true}});
-    facts.cilium_pools.push(serde_json::from_value(disabled).unwrap());
-    let plan = plan(&facts, RANGE);
-    assert!(values(&plan)["addressPools"].is_null());
-    assert_eq!(reasons(&plan.findings), ["OtherLoadBalancer"]);
 }
 
 #[test]

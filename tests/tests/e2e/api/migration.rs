@@ -53,7 +53,7 @@ async fn services_of_kube_vip_and_cilium_keep_their_addresses() -> Result<()> {
     );
     let tenant = |namespace: &str| if namespace == "shop" { &shop } else { &home };
     plugin.expect("migrate cilium", 2, &["found no CiliumLoadBalancerIPPool"])?;
-    create_cilium_crds(&lab)?;
+    workloads::create_cilium_crds(&lab)?;
 
     for (product, services) in SAMPLES {
         let sample = create_sample(&lab, (product, services)).await?;
@@ -69,10 +69,13 @@ async fn services_of_kube_vip_and_cilium_keep_their_addresses() -> Result<()> {
         );
 
         match product {
-            "kube-vip" => cut_over_from_kube_vip(&lab).await?,
-            _ => cut_over_from_cilium(&lab).await?,
+            "kube-vip" => {
+                cut_over_from_kube_vip(&lab).await?;
+                assert_eq!(fs::read_to_string(plugin.file("pools.yaml"))?, pools);
+            }
+            // Its cut-over waits for speakers, so a lab test runs it.
+            _ => lab.apply(&pools)?,
         }
-        assert_eq!(fs::read_to_string(plugin.file("pools.yaml"))?, pools);
         assert_eq!(
             workloads::replicas(&lab, chart::NAMESPACE, "ferrolb-controller").await?,
             2
@@ -89,18 +92,6 @@ async fn services_of_kube_vip_and_cilium_keep_their_addresses() -> Result<()> {
         lab.kubectl(["delete", "addresspools,addressclaims", "--all", "--wait=false"])?;
     }
     Ok(())
-}
-
-fn create_cilium_crds(lab: &Lab) -> Result<()> {
-    lab.apply(&crd("CiliumLoadBalancerIPPool", "ciliumloadbalancerippools", "v2").to_string())?;
-    lab.apply(
-        &crd(
-            "CiliumL2AnnouncementPolicy",
-            "ciliuml2announcementpolicies",
-            "v2alpha1",
-        )
-        .to_string(),
-    )
 }
 
 /// Creates a product's objects and its Services' status, and returns the manifests.
@@ -145,32 +136,6 @@ async fn cut_over_from_kube_vip(lab: &Lab) -> Result<()> {
         "--list",
     ])?;
     ensure!(variables.contains("svc_enable=false"), "{variables}");
-    Ok(())
-}
-
-async fn cut_over_from_cilium(lab: &Lab) -> Result<()> {
-    let (plugin, operator) = (Plugin::of(lab), "cilium-operator");
-    create_controller(lab, operator)?;
-    let [cut_over, finish] = manual::commands("cilium.md", "4. Cut over")?;
-    let remaining = || {
-        lab.kubectl([
-            "get",
-            "ciliumloadbalancerippools,ciliuml2announcementpolicies",
-            "-o",
-            "name",
-        ])
-    };
-    let objects = remaining()?;
-
-    plugin.paste(&cut_over)?.expect(0, &[])?;
-    assert_eq!(workloads::replicas(lab, "kube-system", operator).await?, 0);
-    plugin.paste(&finish)?.expect(0, &[])?;
-    assert_eq!(workloads::replicas(lab, "kube-system", operator).await?, 3);
-    assert_eq!(remaining()?.trim(), "");
-    plugin
-        .paste("kubectl create -f cilium-backup.yaml")?
-        .expect(0, &[])?;
-    assert_eq!(remaining()?, objects, "the backup is incomplete");
     Ok(())
 }
 
@@ -350,11 +315,7 @@ async fn install_metallb_with_bgp(lab: &Lab) -> Result<String> {
         ("BFDProfile", "bfdprofiles", "v1beta1"),
         ("Community", "communities", "v1beta1"),
     ] {
-        let mut crd = crd(kind, plural, version);
-        crd["metadata"]["name"] = format!("{plural}.metallb.io").into();
-        crd["spec"]["group"] = "metallb.io".into();
-        crd["spec"]["scope"] = "Namespaced".into();
-        lab.apply(&crd.to_string())?;
+        workloads::create_crd(lab, "metallb.io", "Namespaced", [kind, plural, version])?;
     }
     lab.create_namespace("metallb-system").await?;
     lab.create_namespace(chart::NAMESPACE).await?;
@@ -376,17 +337,5 @@ fn speaker_pod() -> Value {
     json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "speaker", "namespace": "metallb-system"},
         "spec": {"containers": [{"name": "speaker", "image": "metallb/speaker"}], "nodeSelector": {"no": "node"}},
-    })
-}
-
-fn crd(kind: &str, plural: &str, version: &str) -> Value {
-    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
-    json!({
-        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
-        "metadata": {"name": format!("{plural}.cilium.io")},
-        "spec": {
-            "group": "cilium.io", "scope": "Cluster", "names": {"kind": kind, "plural": plural},
-            "versions": [{"name": version, "served": true, "storage": true, "schema": schema}],
-        },
     })
 }

@@ -159,9 +159,29 @@ async fn follows_the_service_proxy(site: &Site) -> Result<()> {
 
     site.run("kubectl delete -f calico.yaml; kubectl create -f cilium.yaml")?;
     site.roll_out("kube-system", "cilium")?;
-    let cilium = site.setup(POOL, 0, &["pods/status"]).await?;
-    assert_eq!(cilium.values["datapath"]["enabled"], false);
+    let cilium = site
+        .setup(POOL, 0, &["pods/status", "less than a second"])
+        .await?;
+    assert_eq!(
+        cilium.values["datapath"],
+        json!({"enabled": true, "cilium": true})
+    );
+    ensure!(cilium.rendered.contains("--cilium"));
     ensure!(cilium.rendered.contains("127.0.0.1:9879/healthz") && cilium.rendered.contains("pods/status"));
+
+    site.run(
+        r#"kubectl -n kube-system patch configmap cilium-config -p '{"data": {"enable-bpf-masquerade": "true",
+            "enable-node-ipam": "true", "default-lb-service-ipam": "nodeipam"}}'"#,
+    )?;
+    let cilium = site
+        .setup(POOL, 0, &["bpf.hostLegacyRouting=true", "node IPAM"])
+        .await?;
+    assert_eq!(cilium.values["datapath"]["enabled"], false);
+    site.plugin.expect("doctor", 1, &["node IPAM"])?;
+    let status = json!({"observedGeneration": 100, "replicas": 1, "updatedReplicas": 1, "readyReplicas": 1, "availableReplicas": 1});
+    site.set_status("-n kube-system deployment/cilium-operator", &status)?;
+    site.follow(&cilium, &["default-lb-service-ipam"])?;
+    ensure!(!site.setup(POOL, 0, &[]).await?.ran.stderr.contains("node IPAM"));
     site.run("kubectl delete -f cilium.yaml").map(drop)
 }
 
@@ -294,10 +314,14 @@ async fn replaces_kube_vip_and_cilium(site: &Site) -> Result<()> {
         &[
             "migrate cilium",
             "cilium-backup.yaml",
-            "--replicas=0",
+            "--cut-over",
             "cilium-operator --replicas=1",
         ],
     )?;
+    assert_eq!(
+        site.run("kubectl get -f cilium-pools.yaml --ignore-not-found")?,
+        ""
+    );
     site.run("kubectl get addresspools.ferrolb.io global blue")
         .map(drop)
 }

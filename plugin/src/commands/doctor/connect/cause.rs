@@ -491,16 +491,17 @@ impl Failure<'_> {
     /// Blames a firewall. `evidence` is the opening sentence, which rules out other causes.
     fn blame_firewall(&self, owner: &ClaimOwner, evidence: &str) -> Cause {
         let node = &owner.node;
+        let proxy = self.snapshot.service_proxy();
         if self.passes_check() {
             let cause = format!(
-                "{evidence} The address check has found no fault in kube-proxy or the pods. The likely cause is a firewall on {node} that forwards only the cluster's traffic, or one on the way."
+                "{evidence} The address check has found no fault in {proxy} or the pods. The likely cause is a firewall on {node} that forwards only the cluster's traffic, or one on the way."
             );
             return (cause, ALLOW.to_owned());
         }
         let fix = if is_steered(self.service) {
             format!("{ALLOW}{}", self.datapath_hint())
         } else {
-            format!("{ALLOW} Check kube-proxy and the pod network on {node}.")
+            format!("{ALLOW} Check {proxy} and the pod network on {node}.")
         };
         let cause = format!(
             "{evidence} The likely cause is a firewall on the way to {node} or on it, or a pod that {node} cannot reach."

@@ -89,9 +89,9 @@ fn read(object: &Manifest, findings: &mut Vec<Finding>) -> Result<Option<(LabelS
     fields::check_selector(object, "serviceSelector", "/spec/serviceSelector")?;
     fields::check_selector(object, "nodeSelector", "/spec/nodeSelector")?;
     if spec.external_ips {
-        let message = "FerroLB announces the addresses of LoadBalancer Services, but not externalIPs.";
+        let message = "FerroLB announces the addresses of LoadBalancer Services, but not externalIPs, so Cilium must go on announcing those.";
         findings.push(Finding::new(Reason::NotCarriedOver, object.describe_at("externalIPs"), message).with_fix(
-            "If a Service has spec.externalIPs, add them to a pool and request them with ferrolb.io/load-balancer-ips.",
+            "If a Service has spec.externalIPs, keep this policy with loadBalancerIPs: false, as the steps of setup and docs/cilium.md do, and leave Cilium's L2 announcements enabled.",
         ));
     }
     if !spec.load_balancer_ips {

@@ -1,4 +1,4 @@
-//! Finds the node on which MetalLB announces each address.
+//! Finds the node on which MetalLB or Cilium announces each address.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use ferrolb_core::k8s::service::ServiceKey;
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::ResourceExt;
 use kube::api::DynamicObject;
 use tokio::time::{Instant, sleep};
 
@@ -19,7 +21,7 @@ use crate::snapshot::{self, Snapshot};
 const EVENT_WAIT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// MetalLB's statement that a node announces a Service.
+/// A statement that a node announces a Service.
 struct Announcement {
     service: ServiceKey,
     node: String,
@@ -27,7 +29,7 @@ struct Announcement {
 }
 
 /// The node of each of the addresses for which MetalLB reports one. Old versions report it only in Events.
-pub(super) async fn read(
+pub(super) async fn of_metallb(
     client: &Client,
     snapshot: &Snapshot,
     addresses: &[IpAddr],
@@ -48,6 +50,33 @@ pub(super) async fn read(
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// The node of each of the addresses for which an agent of Cilium holds a Lease in `namespace`.
+pub(super) async fn of_cilium(
+    client: &Client,
+    namespace: &str,
+    snapshot: &Snapshot,
+    addresses: &[IpAddr],
+) -> Result<BTreeMap<IpAddr, String>> {
+    let leases = client.readable::<Lease>(Selector::within(namespace)).await?;
+    Ok(latest(of_leases(leases, snapshot), snapshot, addresses))
+}
+
+/// Cilium elects a node for each Service. If Services share an address, clients have heard last from the node that
+/// won last.
+fn of_leases(leases: Vec<Lease>, snapshot: &Snapshot) -> Vec<Announcement> {
+    let leases = BTreeMap::from_iter(leases.into_iter().map(|lease| (lease.name_any(), lease.spec)));
+    let of_service = |service: &ServiceKey| {
+        let name = format!("cilium-l2announce-{}-{}", service.namespace(), service.name());
+        let spec = leases.get(&name)?.as_ref()?;
+        Some(Announcement {
+            service: service.clone(),
+            node: spec.holder_identity.clone().filter(|node| !node.is_empty())?,
+            at: spec.acquire_time.as_ref().map(|time| Time(time.0)),
+        })
+    };
+    snapshot.services.keys().filter_map(of_service).collect()
 }
 
 fn of_status(object: &DynamicObject) -> Option<Announcement> {
@@ -125,6 +154,25 @@ mod tests {
         ];
         assert_eq!(node(reported).unwrap(), "n2");
         assert_eq!(node([status("db", "n3", 2026)]), None);
+    }
+
+    #[test]
+    fn takes_the_holder_of_ciliums_lease_for_the_service() {
+        let holder = |name: &str, holder: &str| {
+            let lease = json!({"metadata": {"name": name}, "spec": {"holderIdentity": holder}});
+            node(
+                of_leases(vec![from_value(lease).unwrap()], &healthy())
+                    .into_iter()
+                    .map(Some),
+            )
+        };
+        assert_eq!(holder("cilium-l2announce-default-web", "n2").unwrap(), "n2");
+        assert_eq!(
+            holder("cilium-l2announce-default-web", ""),
+            None,
+            "it was released"
+        );
+        assert_eq!(holder("cilium-l2announce-default-db", "n2"), None);
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! Pins each address to the node on which MetalLB announces it, so that its connections survive the cut-over. A pin is
-//! the claim's `ferrolb.io/move-to` annotation, and is removed once the address has an owner.
+//! Pins each address to the node on which the predecessor announces it, so that its connections survive the cut-over.
+//! A pin is the claim's `ferrolb.io/move-to` annotation, and is removed once the address has an owner.
 //!
-//! kube-proxy keeps each connection's NAT state on the announcing node, so a change of node would break it.
+//! kube-proxy and Cilium keep each connection's NAT state on the announcing node, so a change of node would break it.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,7 +15,7 @@ use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
-use super::announcers;
+use super::{Predecessor, announcers};
 use crate::client::{Client, is_forbidden};
 use crate::finding::{Finding, Reason, see_nodes};
 use crate::output::list;
@@ -28,9 +28,10 @@ const FIELD_MANAGER: &str = "kubectl-ferrolb-cut-over";
 const CONCURRENT_PATCHES: usize = 8;
 
 pub(super) struct Pins {
+    predecessor: Predecessor,
     /// The addresses that had no owner.
     addresses: Vec<IpAddr>,
-    /// The node on which MetalLB announces each address, where known. `Err` if a permission was missing.
+    /// The node on which the predecessor announces each address, where known. `Err` if a permission was missing.
     nodes: Result<BTreeMap<IpAddr, String>>,
 }
 
@@ -38,18 +39,24 @@ impl Pins {
     /// Pins the addresses. Also adds the EndpointSlices to the snapshot.
     pub(super) async fn set(
         client: &Client,
+        predecessor: Predecessor,
+        namespace: &str,
         snapshot: &mut Snapshot,
         addresses: Vec<IpAddr>,
     ) -> Result<Self> {
         // A missing permission does not stop the cut-over. It is stored, and becomes a warning.
-        match pin(client, snapshot, &addresses).await {
+        match pin(client, predecessor, namespace, snapshot, &addresses).await {
             Err(error) if !is_forbidden(&error) => Err(error),
-            nodes => Ok(Self { addresses, nodes }),
+            nodes => Ok(Self {
+                predecessor,
+                addresses,
+                nodes,
+            }),
         }
     }
 
     /// Whether every pinned address is on its node, or cannot get there. If another node took the address first, it
-    /// is still worth waiting: MetalLB's node keeps its conntrack entries, so connections that sent nothing
+    /// is still worth waiting: the former node keeps its NAT state, so connections that sent nothing
     /// meanwhile work again once the address is back.
     pub(super) fn have_settled(&self, now: &Snapshot) -> bool {
         let placement = Placement::planned(now);
@@ -72,7 +79,7 @@ impl Pins {
         let placement = Placement::planned(now);
         let changed = nodes.iter().filter_map(|(address, node)| {
             let change = change(now, &placement, *address, node)?;
-            let message = format!("MetalLB announced it on {node}. {change}");
+            let message = format!("{} announced it on {node}. {change}", self.predecessor.title());
             let object = format!("Address {}", describe(now, *address));
             Some(Finding::new(Reason::NodeChanged, object, message).with_fix(see_nodes(*address)))
         });
@@ -80,22 +87,60 @@ impl Pins {
             .addresses
             .iter()
             .filter(|address| !nodes.contains_key(address));
-        let cause = "MetalLB names no node in a ServiceL2Status or a nodeAssigned Event";
+        let cause = match self.predecessor {
+            Predecessor::MetalLb => "MetalLB names no node in a ServiceL2Status or a nodeAssigned Event",
+            Predecessor::Cilium => "no node holds Cilium's Lease for the Service",
+        };
         changed.chain(unpinned(now, unknown, cause)).collect()
+    }
+
+    /// Removes the pins of this run and of earlier ones, and reports those that must stay. An address without an
+    /// owner needs its pin for the next run.
+    pub(super) async fn remove(&self, client: &Client, now: &Snapshot) -> Result<Option<Finding>> {
+        let claims = now.claims.iter();
+        let done =
+            claims.filter(|(address, claim)| is_pinned_by_cut_over(claim) && now.owner(**address).is_some());
+        let (kept, removed): (Vec<IpAddr>, Vec<IpAddr>) = done
+            .map(|(address, _)| *address)
+            .partition(|address| self.must_stay(now, *address));
+        annotate(client, removed.into_iter().map(|address| (address, None))).await?;
+        Ok(still_pinned(now, &kept))
+    }
+
+    /// Whether the address would follow its pods to another node once it is unpinned, and break connections. The
+    /// datapath makes such moves because it keeps its own connections and kube-proxy's, but it cannot keep Cilium's.
+    fn must_stay(&self, now: &Snapshot, address: IpAddr) -> bool {
+        if self.predecessor != Predecessor::Cilium || now.installation.workload("proxy").is_none() {
+            return false;
+        }
+        let (Some(owner), Some(claim)) = (now.owner(address), now.claims.get(&address)) else {
+            return false;
+        };
+        let slices = snapshot::holders(claim).filter_map(|key| now.slices.as_ref()?.get(&key));
+        let endpoints = slices.flatten().flat_map(|slice| &slice.endpoints);
+        let ready = endpoints.filter(|endpoint| endpoint.is_ready);
+        let hosts = Vec::from_iter(ready.filter_map(|endpoint| endpoint.node.as_deref()));
+        let is_on_pinned_node = claim.annotations().get(MOVE_TO).is_some_and(|node| node == owner);
+        is_on_pinned_node && !hosts.is_empty() && !hosts.contains(&owner)
     }
 }
 
-/// Pins the addresses that the user has not pinned. Returns MetalLB's node for each address, where known.
+/// Pins the addresses that the user has not pinned. Returns the predecessor's node for each address, where known.
 async fn pin(
     client: &Client,
+    predecessor: Predecessor,
+    namespace: &str,
     snapshot: &mut Snapshot,
     addresses: &[IpAddr],
 ) -> Result<BTreeMap<IpAddr, String>> {
+    snapshot.read_endpoints(client).await?;
     if addresses.is_empty() {
         return Ok(BTreeMap::new());
     }
-    snapshot.read_endpoints(client).await?;
-    let nodes = announcers::read(client, snapshot, addresses).await?;
+    let nodes = match predecessor {
+        Predecessor::MetalLb => announcers::of_metallb(client, snapshot, addresses).await?,
+        Predecessor::Cilium => announcers::of_cilium(client, namespace, snapshot, addresses).await?,
+    };
     let may_pin =
         |claim: &AddressClaim| is_pinned_by_cut_over(claim) || !claim.annotations().contains_key(MOVE_TO);
     let pins = nodes
@@ -109,12 +154,24 @@ async fn pin(
     Ok(nodes)
 }
 
-/// Removes the pins of this run and of earlier ones. An address without an owner needs its pin for the next run.
-pub(super) async fn remove(client: &Client, now: &Snapshot) -> Result<()> {
-    let claims = now.claims.iter();
-    let done =
-        claims.filter(|(address, claim)| is_pinned_by_cut_over(claim) && now.owner(**address).is_some());
-    annotate(client, done.map(|(address, _)| (*address, None))).await
+fn still_pinned(now: &Snapshot, addresses: &[IpAddr]) -> Option<Finding> {
+    if addresses.is_empty() {
+        return None;
+    }
+    let message = format!(
+        "These addresses stay pinned to Cilium's node, because moving them to their pods would break the connections from before the cut-over: {}.",
+        list(addresses.iter().map(|address| describe(now, *address)))
+    );
+    let claims = Vec::from_iter(addresses.iter().map(|address| claim_name(*address)));
+    let fix = format!(
+        "They still fail over. Once those connections may break, let them follow their pods: kubectl annotate addressclaims {} {MOVE_TO}-",
+        claims.join(" ")
+    );
+    Some(
+        Finding::new(Reason::Requested, "Cluster", message)
+            .into_info()
+            .with_fix(fix),
+    )
 }
 
 fn is_pinned_by_cut_over(claim: &AddressClaim) -> bool {
@@ -146,7 +203,7 @@ async fn annotate(client: &Client, pins: impl Iterator<Item = (IpAddr, Option<&s
     patches.buffer_unordered(CONCURRENT_PATCHES).try_collect().await
 }
 
-/// How an owned address has left MetalLB's node, or will.
+/// How an owned address has left the predecessor's node, or will.
 fn change(now: &Snapshot, placement: &Placement<'_>, address: IpAddr, node: &str) -> Option<String> {
     let owner = now.owner(address)?;
     if owner != node {
@@ -199,11 +256,14 @@ mod tests {
     use serde_json::{Value, from_value};
 
     use super::*;
-    use crate::snapshot::fixture::{VIP, annotated, claim, healthy, local_claim, merged, pool, with};
+    use crate::snapshot::fixture::{
+        VIP, annotated, claim, healthy, local_claim, merged, pool, slice, with, workload,
+    };
 
     fn pins(node: Option<&str>) -> Pins {
         let vip = VIP.parse().unwrap();
         Pins {
+            predecessor: Predecessor::MetalLb,
             addresses: vec![vip],
             nodes: Ok(node.iter().map(|node| (vip, (*node).to_owned())).collect()),
         }
@@ -250,6 +310,28 @@ mod tests {
             pins(Some("n3")).have_settled(&pinned(claim())),
             "the user's pin wins"
         );
+    }
+
+    #[test]
+    fn keeps_the_pin_only_where_the_datapath_would_break_ciliums_connections() {
+        for (predecessor, has_datapath, pod, expected) in [
+            (Predecessor::Cilium, true, "n2", true),
+            (Predecessor::Cilium, true, "n1", false),
+            (Predecessor::Cilium, false, "n2", false),
+            (Predecessor::MetalLb, true, "n2", false),
+        ] {
+            let mut now = with(&[annotated(claim(), MOVE_TO, "n1")]);
+            now.slices = None;
+            now.add(&slice(pod));
+            if has_datapath {
+                now.installation.workloads.push(workload("proxy", &json!({})));
+            }
+            let pins = Pins {
+                predecessor,
+                ..pins(None)
+            };
+            assert_eq!(pins.must_stay(&now, VIP.parse().unwrap()), expected, "{pod}");
+        }
     }
 
     #[test]

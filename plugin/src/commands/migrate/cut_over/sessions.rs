@@ -23,7 +23,7 @@ use kube::ResourceExt;
 use tokio::time::{Instant, sleep};
 
 use super::speakers::Speakers;
-use super::{apply, time_out, unclaimed};
+use super::{Predecessor, apply, time_out, unclaimed};
 use crate::args::Wait;
 use crate::client::{Client, Selector, is_forbidden};
 use crate::commands::migrate::Migration;
@@ -170,7 +170,13 @@ impl Sessions {
             wait::for_claims(client, snapshot, wait, |now| without_claim(now).is_empty()).await?;
             let late = without_claim(snapshot);
             if !late.is_empty() {
-                time_out(migration, &late, "FerroLB's controller did not adopt it", wait);
+                time_out(
+                    Predecessor::MetalLb,
+                    migration,
+                    &late,
+                    "FerroLB's controller did not adopt it",
+                    wait,
+                );
             }
         }
         // Drop the advance warning that the sessions will restart. `report` describes their actual state.
@@ -347,7 +353,13 @@ fn conclude(snapshot: &Snapshot, routes: &Routes, migration: &mut Migration, wai
             routes.len()
         );
     } else {
-        time_out(migration, &late, "No FerroLB speaker advertised it by BGP", wait);
+        time_out(
+            Predecessor::MetalLb,
+            migration,
+            &late,
+            "No FerroLB speaker advertised it by BGP",
+            wait,
+        );
         migration.conclusion = FAILED.to_owned();
     }
 }

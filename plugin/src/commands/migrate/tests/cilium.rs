@@ -214,8 +214,9 @@ fn names_what_it_cannot_convert() {
         assert_eq!(pools.iter().all(is_external), expected, "{file}");
     }
     let disabled = "---\nl2announcements: {enabled: false}";
-    warns(disabled.to_owned(), "L2 announcements are disabled");
-    warns(settings("enable-lb-ipam: 'false'"), "announcing: enable-lb-ipam");
+    fails(disabled.to_owned(), "L2 announcements are disabled");
+    let without_ipam = "enable-l2-announcements: 'true', enable-lb-ipam: 'false'";
+    warns(settings(without_ipam), "announcing: enable-lb-ipam");
     let by_class = "enable-l2-announcements: 'true', default-lb-service-ipam: none";
     warns(settings(by_class), "disable handleUnsetClass");
 

@@ -1,5 +1,6 @@
-//! The cut-overs of `docs/migration.md`, with the names of this cluster's workloads.
+//! The cut-overs of the manual, with the names of this cluster's workloads.
 
+use crate::commands::doctor::cilium::stop_announcing;
 use crate::commands::doctor::neighbors::{self, Competitor};
 use crate::commands::setup::facts::Facts;
 use crate::commands::setup::plan::{Plan, Step};
@@ -59,8 +60,9 @@ pub(super) fn add_steps(facts: &Facts, competitor: Competitor, plan: &mut Plan) 
         plan.steps.extend(steps);
     } else {
         let text = format!(
-            "Follow the cut-over from {title} in docs/migration.md. It needs manual steps here, because of BGP, static \
-             pods or unusual workloads, and can interrupt traffic."
+            "Follow the cut-over in docs/{}.md. It needs manual steps here, because of BGP, static pods or unusual \
+             workloads, and can interrupt traffic.",
+            competitor.name()
         );
         plan.step(text, Vec::new());
     }
@@ -120,31 +122,28 @@ fn cilium(facts: &Facts) -> Option<Vec<Step>> {
             .to_owned(),
         format!("echo {replicas} > cilium-replicas"),
     ];
-    let mut commands = vec![
-        "test -s cilium-backup.yaml".to_owned(),
-        await_speakers(facts),
-        CHECK_POOLS.to_owned(),
+    let mut switch = vec!["test -s cilium-backup.yaml".to_owned(), await_speakers(facts)];
+    // A running operator would undo FerroLB's changes, and take the addresses of a deleted pool from their Services.
+    switch.extend(stop(operator)?);
+    switch.push("kubectl ferrolb migrate cilium --cut-over > pools.yaml".to_owned());
+    // The copy shows the next step that this one has succeeded.
+    switch.push("cp pools.yaml cut-over.yaml".to_owned());
+    let mut finish = vec![
+        "kubectl get -f cut-over.yaml".to_owned(),
+        "kubectl delete ciliumloadbalancerippools --all".to_owned(),
     ];
-    // A running operator would take the addresses of a deleted pool from their Services.
-    commands.extend(stop(operator)?);
-    commands.push("kubectl delete ciliumloadbalancerippools --all".to_owned());
-    commands.extend(stop_ferrolb_controller(facts));
-    commands.push(APPLY_POOLS.to_owned());
-    commands.push(start_ferrolb_controller(facts));
-    let finish = vec![
-        "kubectl get -f pools.yaml".to_owned(),
-        "kubectl delete ciliuml2announcementpolicies --all".to_owned(),
-        format!("{} --replicas={replicas}", operator.kubectl("scale")),
-    ];
-    let switch = "Move the pools to FerroLB. Connections to an address that changes nodes break. After an error, fix it \
-                  and repeat only this step, because setup and migrate no longer see the deleted pools.";
-    let wait = "Wait until `kubectl ferrolb status` shows an owner for every layer 2 address. Then stop Cilium's \
-                announcements, and start its operator again. This deletes every announcement policy, so if the report \
-                warns of externalIPs, which FerroLB does not announce, apply that fix first.";
+    finish.extend(facts.cilium_objects.announcing_policies().map(stop_announcing));
+    finish.push(format!("{} --replicas={replicas}", operator.kubectl("scale")));
+    let switch_text = "Let FerroLB take over. Each address stays on the node on which Cilium announces it, where \
+                       possible, so that connections survive. After an error, Cilium keeps serving, so fix it and \
+                       repeat this step.";
+    let finish_text = "Delete Cilium's pools, end its announcements of LoadBalancer addresses, and \
+                       start its operator again. Make the same changes in Git. After an error, repeat \
+                       only this step, because setup and migrate no longer see the deleted pools.";
     Some(vec![
         step("Save Cilium's configuration.", backup),
-        step(switch, commands),
-        step(wait, finish),
+        step(switch_text, switch),
+        step(finish_text, finish),
     ])
 }
 

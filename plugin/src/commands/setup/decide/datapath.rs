@@ -5,15 +5,18 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use serde_json::{Value, json};
 
+use super::cilium::{self, Unsupported};
+use super::masquerade;
 use crate::commands::doctor::neighbors;
 use crate::commands::setup::facts::{Facts, Topic};
 use crate::commands::setup::plan::Plan;
 use crate::finding::{Finding, Reason};
 use crate::manifests::text;
+use crate::snapshot::cilium::Cilium;
 use crate::snapshot::workload::{Workload, is_true};
 
 pub(super) const WITHDRAW_ENDPOINTS: &str = "withdrawEndpoints";
-const ENABLED: &str = "datapath.enabled";
+pub(super) const ENABLED: &str = "datapath.enabled";
 const HEALTH_URL: &str = "speaker.proxyHealthURL";
 const KUBE_PROXY_HEALTH_PORT: u16 = 10256;
 const CILIUM_HEALTH_PORT: u16 = 9879;
@@ -25,10 +28,10 @@ pub(super) enum Datapath {
     Off,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum ServiceProxy {
+#[derive(Clone, Copy)]
+enum ServiceProxy<'a> {
     KubeProxy,
-    Cilium,
+    Cilium(&'a Cilium),
     Calico,
     Unknown,
 }
@@ -36,6 +39,15 @@ enum ServiceProxy {
 pub(super) fn choose(facts: &Facts, plan: &mut Plan) -> Datapath {
     let proxy = service_proxy(facts);
     let datapath = choose_datapath(facts, proxy, plan);
+    if let ServiceProxy::Cilium(cilium) = proxy {
+        cilium::choose(facts, datapath, plan);
+        plan.findings.extend(cilium::check_policies(facts));
+        if facts.snapshot.nodes.len() > 1 {
+            cilium::report_cost(facts, cilium, plan);
+        }
+    } else {
+        masquerade::choose(facts, datapath, plan);
+    }
     choose_health_check(facts, proxy, plan);
     choose_withdrawal(facts, plan);
     datapath
@@ -56,16 +68,18 @@ fn choose_withdrawal(facts: &Facts, plan: &mut Plan) {
 }
 
 /// An eBPF proxy takes the packets first, even if kube-proxy still runs.
-fn service_proxy(facts: &Facts) -> ServiceProxy {
+fn service_proxy(facts: &Facts) -> ServiceProxy<'_> {
     if !facts.knows(Topic::ServiceProxy) {
         return ServiceProxy::Unknown;
     }
     if facts.cilium_agent().is_some() {
-        let setting = |key: &str| facts.cilium_config.get(key).map(String::as_str);
-        match (setting("kube-proxy-replacement"), setting("enable-node-port")) {
-            (Some("true" | "strict"), _) | (_, Some("true")) => return ServiceProxy::Cilium,
-            (Some("false" | "disabled"), _) => {}
-            _ => return ServiceProxy::Unknown,
+        let Some(cilium) = &facts.snapshot.cilium else {
+            return ServiceProxy::Unknown;
+        };
+        match cilium.replaces_kube_proxy() {
+            Some(true) => return ServiceProxy::Cilium(cilium),
+            Some(false) => {}
+            None => return ServiceProxy::Unknown,
         }
     }
     let mut by_object = facts
@@ -84,19 +98,19 @@ fn service_proxy(facts: &Facts) -> ServiceProxy {
     }
 }
 
-fn choose_datapath(facts: &Facts, proxy: ServiceProxy, plan: &mut Plan) -> Datapath {
-    let obstacle = match proxy {
-        ServiceProxy::Cilium => {
-            Some("Cilium replaces kube-proxy, and takes packets before the datapath sees them.")
+fn choose_datapath(facts: &Facts, proxy: ServiceProxy<'_>, plan: &mut Plan) -> Datapath {
+    let reason_against = match proxy {
+        ServiceProxy::Calico => {
+            Some("Calico's eBPF mode takes packets before the datapath sees them.".to_owned())
         }
-        ServiceProxy::Calico => Some("Calico's eBPF mode takes packets before the datapath sees them."),
         _ if facts.snapshot.nodes.len() == 1 => {
-            Some("A single node has no failover for connections to survive.")
+            Some("A single node has no failover for connections to survive.".to_owned())
         }
+        ServiceProxy::Cilium(cilium) => Unsupported::find(facts, cilium).map(|unsupported| unsupported.cause),
         ServiceProxy::KubeProxy | ServiceProxy::Unknown => None,
     };
     if facts.snapshot.installation.workload("proxy").is_some() {
-        let advice = obstacle.map(|obstacle| format!(" You can turn it off: {obstacle}"));
+        let advice = reason_against.map(|reason| format!(" You can turn it off: {reason}"));
         plan.set(
             ENABLED,
             json!(true),
@@ -104,13 +118,13 @@ fn choose_datapath(facts: &Facts, proxy: ServiceProxy, plan: &mut Plan) -> Datap
         );
         return Datapath::On;
     }
-    if let Some(obstacle) = obstacle {
+    if let Some(reason) = reason_against {
         if facts.snapshot.installation.skipped.is_none() {
-            plan.set(ENABLED, json!(false), obstacle);
+            plan.set(ENABLED, json!(false), &reason);
         }
         return Datapath::Off;
     }
-    if proxy == ServiceProxy::Unknown {
+    if matches!(proxy, ServiceProxy::Unknown) {
         let message = "It is not visible whether the nodes run kube-proxy, so the values enable neither the datapath nor a health check.";
         let finding = Finding::new(Reason::CheckSkipped, "kube-proxy", message);
         plan.findings
@@ -118,18 +132,24 @@ fn choose_datapath(facts: &Facts, proxy: ServiceProxy, plan: &mut Plan) -> Datap
         plan.offer(
             ENABLED,
             json!(true),
-            "Keeps connections open when a node fails. It needs kube-proxy, which was not seen.",
+            "Keeps connections open when a node fails. It needs kube-proxy, which was not seen, or Cilium's replacement and datapath.cilium.",
         );
         return Datapath::Offered;
     }
+    let is_cilium = matches!(proxy, ServiceProxy::Cilium(_));
     // Masquerading would bypass Cilium's policies, and without it the existing Services' pods see other addresses.
-    if facts.cilium_agent().is_some() && !facts.snapshot.services.is_empty() {
+    // Cilium's own load balancer already shows the client's address to a pod on the node that announces the Service.
+    if !is_cilium && facts.cilium_agent().is_some() && !facts.snapshot.services.is_empty() {
         let reason = "Keeps connections open when a node fails. With Cilium, pods then see the clients' addresses, so first \
                       check that their allowlists and network policies admit those.";
         plan.offer(ENABLED, json!(true), reason);
         return Datapath::Offered;
     }
-    let reason = "The nodes run kube-proxy, so the datapath can keep connections open when a node fails.";
+    let reason = if is_cilium {
+        "Cilium's mode lets the datapath keep connections open when a node fails. Pods see the clients' addresses."
+    } else {
+        "The nodes run kube-proxy, so the datapath can keep connections open when a node fails."
+    };
     plan.recommend(ENABLED, json!(true), reason);
     if plan.partial {
         Datapath::Offered
@@ -138,10 +158,10 @@ fn choose_datapath(facts: &Facts, proxy: ServiceProxy, plan: &mut Plan) -> Datap
     }
 }
 
-fn choose_health_check(facts: &Facts, proxy: ServiceProxy, plan: &mut Plan) {
+fn choose_health_check(facts: &Facts, proxy: ServiceProxy<'_>, plan: &mut Plan) {
     let endpoint = match proxy {
         ServiceProxy::KubeProxy => Some(("kube-proxy", kube_proxy_health(facts))),
-        ServiceProxy::Cilium => Some(("Cilium agent", cilium_health(facts))),
+        ServiceProxy::Cilium(cilium) => Some(("Cilium agent", cilium_health(cilium))),
         ServiceProxy::Calico | ServiceProxy::Unknown => None,
     };
     if let Some(urls) = installed_health_check(facts) {
@@ -187,16 +207,12 @@ fn installed_health_check(facts: &Facts) -> Option<String> {
     (!urls.is_empty()).then(|| urls.join(" "))
 }
 
-fn cilium_health(facts: &Facts) -> Option<SocketAddr> {
-    let port = match facts.cilium_config.get("agent-health-port") {
+fn cilium_health(cilium: &Cilium) -> Option<SocketAddr> {
+    let port = match cilium.setting("agent-health-port") {
         Some(port) => port.parse().ok()?,
         None => CILIUM_HEALTH_PORT,
     };
-    if facts
-        .cilium_config
-        .get("enable-ipv4")
-        .is_some_and(|value| value == "false")
-    {
+    if cilium.is_disabled("enable-ipv4") {
         return Some((Ipv6Addr::LOCALHOST, port).into());
     }
     Some((Ipv4Addr::LOCALHOST, port).into())

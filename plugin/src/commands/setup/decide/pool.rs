@@ -11,6 +11,7 @@ use kube::api::DynamicObject;
 use serde_json::{Value, json};
 
 use super::{k3s, range};
+use crate::commands::doctor::cilium::node_ipam_conflict;
 use crate::commands::doctor::pools::used_addresses;
 use crate::commands::migrate::{loses_address, with_converted};
 use crate::commands::setup::facts::{Facts, Topic};
@@ -32,7 +33,7 @@ pub(super) enum Pool {
     /// The pools exist, in FerroLB or in a load balancer that it replaces.
     Existing,
     InValues(NewPool),
-    /// The pool replaces the node addresses that ServiceLB publishes, so a step of its own creates it.
+    /// The pool replaces the node addresses that ServiceLB or Cilium publishes, so a step of its own creates it.
     Last {
         pool: NewPool,
         renumbered: Vec<Change>,
@@ -250,6 +251,9 @@ pub(super) fn ask(facts: &Facts, pool: &Pool, plan: &mut Plan) {
         );
         if facts.has_service_lb() {
             text += " The steps will then also replace k3s's ServiceLB.";
+        }
+        if node_ipam_conflict(&facts.snapshot).is_some() {
+            text += " The steps will then also turn off Cilium's node IPAM.";
         }
         plan.step(
             text,

@@ -85,13 +85,7 @@ fn removes_annotations_only_after_the_value_is_in_effect() {
 
 #[test]
 fn never_advises_masquerading_beside_cilium() {
-    let plan_with_cilium = |mut facts: Facts| {
-        let agent = workload("cilium", &json!({"name": "cilium-agent"}));
-        facts.workloads.push(agent);
-        let (key, value) = ("kube-proxy-replacement", "false");
-        facts.cilium_config.insert(key.to_owned(), value.to_owned());
-        plan(&facts, RANGE)
-    };
+    let plan_with_cilium = |facts| plan(&cilium::with_cilium(facts, "kube-proxy-replacement=false"), RANGE);
     let mut with_service = cluster(&[]);
     with_service.snapshot.add(&served("old", "192.0.2.200"));
     for (facts, expected) in [
@@ -126,19 +120,4 @@ fn three_nodes_get_endpoint_withdrawal_with_or_without_the_datapath() {
         facts.snapshot.nodes.remove("n3");
         assert_has(print::values(&plan(&facts, RANGE)), &["!withdrawEndpoints"]);
     }
-}
-
-#[test]
-fn checks_cilium_on_the_ipv6_loopback_address_if_it_has_no_ipv4() {
-    let mut facts = cluster(&[]);
-    facts
-        .workloads
-        .push(workload("cilium", &json!({"name": "cilium-agent"})));
-    for (key, value) in [("kube-proxy-replacement", "true"), ("enable-ipv4", "false")] {
-        facts.cilium_config.insert(key.to_owned(), value.to_owned());
-    }
-    assert_eq!(
-        values(&plan(&facts, RANGE))["speaker"]["proxyHealthURL"],
-        "http://[::1]:9879/healthz"
-    );
 }

@@ -15,7 +15,7 @@ use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use kube::core::Request;
 use serde_json::{Value, json};
 
-use super::{SAMPLES, Sample, create_cilium_crds, create_controller, create_sample};
+use super::{SAMPLES, Sample, create_controller, create_sample};
 use crate::plugin::Plugin;
 use crate::tenant::Tenant;
 use crate::workloads;
@@ -23,7 +23,7 @@ use crate::workloads;
 /// Ends the shell with the exit code of Ctrl-C after `$left` commands.
 const INTERRUPT: &str = r#"
 counted() { command "$@"; local code=$?; ((--left)) || exit 130; return $code; }
-for name in kubectl helm mv rm; do eval "$name() { counted $name \"\$@\"; }"; done
+for name in kubectl helm cp mv rm; do eval "$name() { counted $name \"\$@\"; }"; done
 "#;
 
 /// Everything that the steps may change.
@@ -47,6 +47,7 @@ mod full {
         let [cut_over] = manual::commands("kube-vip.md", "3. Cut over")?;
         let [uninstall, restore] = manual::commands("kube-vip.md", "Go back to kube-vip")?;
         let site = Site::start(SAMPLES[0], "kube-vip-cloud-provider").await?;
+        workloads::install_ferrolb(&site.lab)?;
         site.interrupt_everywhere(&[cut_over], &uninstall, &restore).await
     }
 
@@ -54,12 +55,14 @@ mod full {
     async fn interrupted_migrations_from_cilium_can_be_repeated_and_undone() -> Result<()> {
         let steps = manual::commands::<2>("cilium.md", "4. Cut over")?;
         let [uninstall, restore] = manual::commands("cilium.md", "Go back to Cilium")?;
-        let site = Site::start(SAMPLES[1], "cilium-operator").await?;
+        // `--cut-over` would wait for speakers to announce any address, and refuses to start if FerroLB's pods are
+        // not ready. So the Services have no address, and the chart is not installed.
+        let site = Site::start(("cilium", &[]), "cilium-operator").await?;
         site.interrupt_everywhere(&steps, &uninstall, &restore).await
     }
 }
 
-/// A cluster with another product's objects, and FerroLB's chart without a pool.
+/// A cluster with another product's objects, and no pool of FerroLB's.
 struct Site {
     lab: Lab,
     sample: Sample,
@@ -70,8 +73,7 @@ struct Site {
 impl Site {
     async fn start(sample: Sample, controller: &'static str) -> Result<Self> {
         let lab = Lab::builder().crds().workload_controllers().start().await?;
-        create_cilium_crds(&lab)?;
-        workloads::install_ferrolb(&lab)?;
+        workloads::create_cilium_crds(&lab)?;
         create_sample(&lab, sample).await?;
         Ok(Self {
             lab,
@@ -148,6 +150,9 @@ impl Site {
 
     /// Runs FerroLB's controller until it holds every Service's address.
     async fn adopt(&self) -> Result<()> {
+        if self.sample.1.is_empty() {
+            return Ok(());
+        }
         let _controllers = self.lab.start_controller(1, &["--leader-elect=false"]).await?;
         for [namespace, name, address] in self.sample.1 {
             let tenant = Tenant::new(&self.lab, namespace).await?;
@@ -168,9 +173,12 @@ impl Site {
             .delete_collection(&options, &all)
             .await?;
         let replicas = Patch::Merge(json!({"spec": {"replicas": 2}}));
-        Api::<Deployment>::namespaced(client, chart::NAMESPACE)
-            .patch("ferrolb-controller", &PatchParams::default(), &replicas)
-            .await?;
+        let deployments = Api::<Deployment>::namespaced(client, chart::NAMESPACE);
+        if deployments.get_opt("ferrolb-controller").await?.is_some() {
+            deployments
+                .patch("ferrolb-controller", &PatchParams::default(), &replicas)
+                .await?;
+        }
         self.run(restore)?;
         let (plugin, product) = (Plugin::of(&self.lab), self.sample.0);
         let backup = plugin.file(&format!("{product}-backup.yaml"));
@@ -221,8 +229,9 @@ impl Site {
     }
 }
 
-/// The manual has one command per line.
+/// The manual has one command per line. A pipeline does not count, because it cannot end the shell.
 fn commands_in(block: &str) -> usize {
-    let words = block.lines().filter_map(|line| line.split_whitespace().next());
+    let lines = block.lines().filter(|line| !line.contains(" | "));
+    let words = lines.filter_map(|line| line.split_whitespace().next());
     words.filter(|word| !["if", "fi"].contains(word)).count()
 }

@@ -3,6 +3,8 @@
 //! MetalLB itself does not run. The test creates its objects and the Service status that it leaves, and a thread on
 //! each node answers ARP as its speakers do. The commands come from the manual.
 
+mod cilium;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
