@@ -31,7 +31,7 @@ mod targets;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -57,7 +57,9 @@ use crate::rules::plan;
 use crate::rules::{Forwarding, Role, Set};
 use crate::steering::ids::node_id;
 use crate::steering::peers::{PeerState, Peers};
-use crate::steering::{Flow, Frontend, Host, Permit, Protocol, Steering, Subject, dummy_address};
+use crate::steering::{
+    BINDING_PORT, Flow, Frontend, Host, Permit, Protocol, Steering, Subject, dummy_address,
+};
 
 /// The pause between audits, per rule and set element. It keeps the audits of a large table to a small share of time.
 const AUDIT_PAUSE: Duration = Duration::from_micros(100);
@@ -173,6 +175,25 @@ impl Kernel {
     fn is_resolving(&self, client: IpAddr) -> bool {
         let mut links = self.host.iter().flat_map(Host::interfaces);
         links.any(|link| link.subnet(client).is_some() && self.rtnetlink.is_resolving(link.index, client))
+    }
+
+    /// Returns the active clients that the bypass program leaves to Cilium, and tells the pods' nodes about them. The
+    /// rules do that for kube-proxy, but never see these clients, whose fallback would then end as if they had left.
+    fn report_clients_of_cilium(&self) -> Vec<Subject> {
+        let active = self.bypass.as_ref().map(Bypass::take_active_clients);
+        let mut clients = Vec::new();
+        for (subject, peers) in active.unwrap_or_default() {
+            let flow = Flow {
+                frontend: subject.frontend,
+                client: SocketAddr::new(subject.client, BINDING_PORT),
+            };
+            for peer in peers {
+                // The client's next flow causes another notice.
+                let _ = self.sender.notify(flow, *peer);
+            }
+            clients.push(subject);
+        }
+        clients
     }
 
     /// The flows that have been in `set` for at least `age`, judging by the time until they expire.
@@ -360,11 +381,12 @@ impl Backend for Kernel {
     fn traffic(&mut self) -> Traffic {
         // The clients that a local pod has lately replied to. A `Subject` is a client with a VIP and port.
         let served = self.steering.keys(Set::Served);
-        let served = BTreeSet::from_iter(
+        let mut served = BTreeSet::from_iter(
             served
                 .iter()
                 .filter_map(|key| set::subject(table_family(self.family), key)),
         );
+        served.extend(self.report_clients_of_cilium());
         let retried = self.flows(Set::Retries, Duration::from_secs(1));
         // Failing ARP or NDP is a fault only if the client is still there. So consider only clients that have just
         // sent something: a UDP request that got a reply, or a repeated SYN. A TCP reply does not show that, because

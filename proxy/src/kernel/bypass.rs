@@ -17,6 +17,7 @@ mod sys;
 mod tests;
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -29,7 +30,7 @@ use tracing::error;
 
 use self::maps::Maps;
 use self::selection::Selection;
-use crate::steering::{Host, Steering};
+use crate::steering::{Host, Steering, Subject};
 
 /// A link's file name is this prefix and the interface's index.
 const LINK_PREFIX: &str = "link-";
@@ -53,8 +54,9 @@ struct Loaded {
     program: OwnedFd,
     /// The indexes of the interfaces that run this process's program.
     attached: BTreeSet<u32>,
-    /// What the maps should contain, if they do not yet.
-    pending: Option<Selection>,
+    /// What the maps should contain. Until the first selection, they keep the previous process's contents.
+    selection: Selection,
+    is_selection_pending: bool,
 }
 
 impl Bypass {
@@ -92,7 +94,8 @@ impl Bypass {
         if let Some(loaded) = &mut self.loaded {
             let maps = &loaded.maps;
             let previous = |frontend| maps.treatment(frontend);
-            loaded.pending = Some(Selection::new(steering, previous, maps.record_count()));
+            loaded.selection = Selection::new(steering, previous, maps.record_count());
+            loaded.is_selection_pending = true;
             let _ = loaded.write_selection();
         }
     }
@@ -113,6 +116,20 @@ impl Bypass {
         }
         self.error = error;
         self.error.is_none()
+    }
+
+    /// The clients that have fallen back and have started a flow since the last call, each with the peers to tell.
+    pub(super) fn take_active_clients(&self) -> Vec<(Subject, &[IpAddr])> {
+        let Some(loaded) = &self.loaded else {
+            return Vec::new();
+        };
+        let mut active = Vec::new();
+        for (subject, peers) in &loaded.selection.fallback_clients {
+            if loaded.maps.take_activity(*subject) {
+                active.push((*subject, peers.as_slice()));
+            }
+        }
+        active
     }
 
     /// Detaches the program, and deletes its maps.
@@ -168,7 +185,8 @@ impl Loaded {
             program: sys::load_program(&instructions).context("loading the program")?,
             maps,
             attached: BTreeSet::new(),
-            pending: None,
+            selection: Selection::default(),
+            is_selection_pending: false,
         })
     }
 
@@ -200,11 +218,12 @@ impl Loaded {
     }
 
     fn write_selection(&mut self) -> Result<()> {
-        let Some(selection) = &self.pending else {
-            return Ok(());
-        };
-        self.maps.write(selection).context("listing the frontends")?;
-        self.pending = None;
+        if self.is_selection_pending {
+            self.maps
+                .write(&self.selection)
+                .context("listing the frontends")?;
+            self.is_selection_pending = false;
+        }
         Ok(())
     }
 }

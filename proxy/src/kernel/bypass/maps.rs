@@ -34,6 +34,9 @@ const ONLY_KEY: [u8; 4] = [0; 4];
 /// The value in a map that serves as a set. The kernel allows no empty one.
 const PRESENT: [u8; 1] = [1];
 
+/// The program writes this value for a client that has fallen back, whenever that client starts a flow.
+pub(super) const ACTIVE: u8 = 2;
+
 pub(super) struct Maps {
     pub(super) vips: Mirror,
     pub(super) frontends: Mirror,
@@ -47,7 +50,7 @@ pub(super) struct Maps {
 
 type Entries = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// A map that only the proxy writes, with a copy of its contents, so that an update writes only the differences.
+/// A map whose keys only the proxy changes, with a copy of its contents, so that an update writes only the differences.
 pub(super) struct Mirror {
     map: Map,
     entries: Entries,
@@ -93,7 +96,7 @@ impl Maps {
     }
 
     pub(super) fn write(&mut self, selection: &Selection) -> io::Result<()> {
-        let clients = selection.fallback_clients.iter();
+        let clients = selection.fallback_clients.keys();
         let clients = clients.map(|subject| (subject_key(*subject), PRESENT.into()));
         self.fallback_clients.replace(clients.collect())?;
         let frontends = selection.frontends.iter();
@@ -102,6 +105,13 @@ impl Maps {
         let vips = selection.frontends.keys();
         let vips = vips.map(|frontend| (octets(frontend.vip), PRESENT.into()));
         self.vips.replace(vips.collect())
+    }
+
+    /// Whether a client that has fallen back has started a flow since the last call.
+    pub(super) fn take_activity(&self, subject: Subject) -> bool {
+        let key = subject_key(subject);
+        let map = &self.fallback_clients.map;
+        map.get(&key).is_ok_and(|value| value == [ACTIVE]) && map.insert(&key, &PRESENT).is_ok()
     }
 
     pub(super) fn treatment(&self, frontend: Frontend) -> Option<Treatment> {

@@ -48,6 +48,8 @@ pub(super) const TCX_NEXT: i32 = -1;
 const ETHER_TYPE: i16 = 16;
 const HAS_VLAN_TAG: i16 = 20;
 const CLASS_ID: i16 = 72;
+const DATA: i16 = 76;
+const DATA_END: i16 = 80;
 
 const ETHERNET_BYTES: i32 = 14;
 const ICMP_HEADER_BYTES: i32 = 8;
@@ -80,6 +82,8 @@ enum Way {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Label {
+    MayConcernRules,
+    HasProbeTtl,
     NotPathProbe,
     Whole,
     IcmpError,
@@ -129,6 +133,8 @@ pub(super) fn assemble(family: Family, probe_port: u16, maps: &Maps) -> Vec<[u8;
         client: SERVER_PORT - 2 * address_bytes,
         vip: SERVER_PORT - address_bytes,
     };
+    program.require_family();
+    program.skip_other_traffic();
     program.load_ip_header();
     program.pass_path_probe();
     program.require_vip();
@@ -144,7 +150,7 @@ pub(super) fn assemble(family: Family, probe_port: u16, maps: &Maps) -> Vec<[u8;
 }
 
 impl Program<'_> {
-    fn load_ip_header(&mut self) {
+    fn require_family(&mut self) {
         let ether_type = match self.family {
             Family::V4 => libc::ETH_P_IP,
             Family::V6 => libc::ETH_P_IPV6,
@@ -156,6 +162,28 @@ impl Program<'_> {
         // A tagged frame arrives again on its VLAN's interface, which may not be steered.
         self.code.load(R0, U32, PACKET, HAS_VLAN_TAG);
         self.code.jump_if(R0, NotEqual, 0, Label::Exit(Way::Cilium));
+    }
+
+    /// Ends early for nearly all other traffic, without copying its header. That is possible if the header is in the
+    /// packet's linear buffer.
+    fn skip_other_traffic(&mut self) {
+        let in_packet = |variable: i16| ETHERNET_BYTES as i16 + variable - self.header;
+        let (ttl, vip, end) = (in_packet(self.ttl), in_packet(self.vip), in_packet(SERVER_PORT));
+        self.code.load(R2, U32, PACKET, DATA);
+        self.code.load(R3, U32, PACKET, DATA_END);
+        self.code.set(R0, R2);
+        self.code.apply(Add, R0, i32::from(end));
+        self.code.jump_if(R0, Greater, R3, Label::MayConcernRules);
+        self.code.load(R0, U8, R2, ttl);
+        self.jump_if_probe_ttl(Label::MayConcernRules);
+        self.code.set_to_map(R1, self.maps.vips.descriptor());
+        self.code.apply(Add, R2, i32::from(vip));
+        self.code.call(Helper::MapLookup);
+        self.code.jump_if(R0, Equal, 0, Label::Exit(Way::Cilium));
+        self.code.label(Label::MayConcernRules);
+    }
+
+    fn load_ip_header(&mut self) {
         self.code.set(TRANSPORT_OFFSET, ETHERNET_BYTES);
         self.require_bytes(0, self.header, self.header_bytes());
         match self.family {
@@ -176,10 +204,9 @@ impl Program<'_> {
     /// A probe to the probe port stays with Cilium, whose handling of it reveals BPF host routing.
     fn pass_path_probe(&mut self) {
         self.code.load(R0, U8, Stack, self.ttl);
-        self.code
-            .jump_if(R0, Less, Phase::Returned as i32, Label::NotPathProbe);
-        self.code
-            .jump_if(R0, Greater, Phase::Probe as i32, Label::NotPathProbe);
+        self.jump_if_probe_ttl(Label::HasProbeTtl);
+        self.code.jump(Label::NotPathProbe);
+        self.code.label(Label::HasProbeTtl);
         let dummy = octets(dummy_address(self.family));
         for (offset, word) in (self.client..).step_by(4).zip(dummy.as_chunks().0) {
             self.code.load(R0, U32, Stack, offset);
@@ -194,7 +221,6 @@ impl Program<'_> {
         self.code.label(Label::NotPathProbe);
     }
 
-    /// Nearly all other traffic ends here.
     fn require_vip(&mut self) {
         self.look_up(self.maps.vips.descriptor(), self.vip);
         self.code.jump_if(R0, Equal, 0, Label::Exit(Way::Cilium));
@@ -360,8 +386,10 @@ impl Program<'_> {
         self.code.load(R0, U64, R0, maps::RENEWAL_HAS_RULES);
         self.code.jump_if(R0, Equal, 0, Label::Record(Way::Cilium));
         self.look_up(self.maps.fallback_clients.descriptor(), self.client);
-        self.code.jump_if(R0, NotEqual, 0, Label::Record(Way::Cilium));
-        self.code.jump(Label::Record(Way::Rules));
+        self.code.jump_if(R0, Equal, 0, Label::Record(Way::Rules));
+        self.code.set(R1, i32::from(maps::ACTIVE));
+        self.code.store(U8, R0, 0, R1);
+        self.code.jump(Label::Record(Way::Cilium));
     }
 
     fn finish(&mut self, way: Way) {
@@ -386,6 +414,13 @@ impl Program<'_> {
                 self.code.store(U32, PACKET, CLASS_ID, R0);
                 self.code.exit(TCX_PASS);
             }
+        }
+    }
+
+    /// Expects the TTL in `R0`.
+    fn jump_if_probe_ttl(&mut self, target: Label) {
+        for phase in [Phase::Probe, Phase::Returned] {
+            self.code.jump_if(R0, Equal, phase as i32, target);
         }
     }
 

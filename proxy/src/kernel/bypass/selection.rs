@@ -3,7 +3,8 @@
 //! With kube-proxy, a flow that the rules do not take just meets the next nftables chain. A packet that has skipped
 //! Cilium cannot go back to it, so the program must know in advance which new flows the rules will take.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use ferrolb_crds::datapath::Step;
 
@@ -24,9 +25,11 @@ pub(super) struct Treatment {
     pub(super) adopts_until: u64,
 }
 
+#[derive(Default)]
 pub(super) struct Selection {
     pub(super) frontends: BTreeMap<Frontend, Treatment>,
-    pub(super) fallback_clients: BTreeSet<Subject>,
+    /// The clients that are left to Cilium, each with the peers that must learn when it is active.
+    pub(super) fallback_clients: BTreeMap<Subject, Vec<IpAddr>>,
 }
 
 impl Selection {
@@ -37,7 +40,7 @@ impl Selection {
         record_count: u64,
     ) -> Self {
         let mut frontends = BTreeMap::new();
-        let mut fallback_clients = BTreeSet::new();
+        let mut fallback_clients = BTreeMap::new();
         for port in steering.ports {
             let frontend = port.frontend;
             let adopts_until = if may_have_entered_elsewhere(steering, port) {
@@ -52,7 +55,7 @@ impl Selection {
             frontends.insert(frontend, treatment);
             for (&client, &step) in &port.client_steps {
                 if step == Step::KubeProxy {
-                    fallback_clients.insert(Subject { frontend, client });
+                    fallback_clients.insert(Subject { frontend, client }, port.audience.clone());
                 }
             }
         }

@@ -119,12 +119,8 @@ impl Node {
     }
 
     fn verdict(&self, packet: &[u8]) -> i32 {
-        self.run(packet, 1).0
-    }
-
-    fn run(&self, packet: &[u8], repetitions: u32) -> (i32, u32) {
         let program = &self.bypass.loaded.as_ref().unwrap().program;
-        sys::run(program, &self.frame([0; 6], packet), repetitions).unwrap()
+        sys::run(program, &self.frame([0; 6], packet), 1).unwrap().0
     }
 
     fn frame(&self, destination: [u8; 6], packet: &[u8]) -> Vec<u8> {
@@ -205,7 +201,10 @@ fn takes_only_the_steered_frontends_and_clients() {
 
         node.port.client_steps.insert(syn.source.ip(), Step::KubeProxy);
         node.sync();
+        assert_eq!(node.bypass.take_active_clients().len(), 0);
         assert_eq!(node.segment(1001, SYN), CILIUM);
+        assert_eq!(node.bypass.take_active_clients().len(), 1);
+        assert_eq!(node.bypass.take_active_clients().len(), 0);
         let other_client = Packet {
             source: SocketAddr::new(fixtures::address(node.family, 3, 1), 1001),
             ..syn
@@ -475,4 +474,44 @@ fn reports_a_directory_that_is_no_bpf_file_system_and_recovers_from_a_deletion()
         node.sync();
         assert_eq!(node.segment(1000, SYN), RULES);
     });
+}
+
+mod bench {
+    use super::*;
+
+    /// A packet meets the programs of both IP families. The kernel's loop around a program has a cost of its own, which
+    /// a program that does nothing shows.
+    #[test]
+    #[ignore = "needs root; run by cargo xtask test"]
+    #[expect(clippy::print_stdout, reason = "the figures are the result")]
+    fn other_packets_lose_less_than_50_ns() {
+        for_each_family("", |mut node| {
+            node.start();
+            let mut code = Assembler::<()>::new();
+            code.exit(TCX_NEXT);
+            let empty = sys::load_program(&code.finish()).unwrap();
+            let bypass = &node.bypass.loaded.as_ref().unwrap().program;
+            let cost = |frame: &[u8]| {
+                let mut costs = [0; 15].map(|_| {
+                    let [with, without] =
+                        [bypass, &empty].map(|program| sys::run(program, frame, 100_000).unwrap().1);
+                    i64::from(with) - i64::from(without)
+                });
+                costs.sort_unstable();
+                costs[costs.len() / 2]
+            };
+            let steered = node.packet(1000, ACK);
+            let other = Packet {
+                destination: SocketAddr::new(node.host.address, 22),
+                ..steered
+            };
+            let mut arp = node.frame([0; 6], &[0; 60]);
+            arp.splice(12..14, [0x08, 0x06]);
+            let [steered, other] =
+                [steered, other].map(|packet| cost(&node.frame([0; 6], &packet.encode())) + cost(&arp));
+            let family = node.family.as_str();
+            println!("{family}: {steered} ns for a steered packet, {other} ns for another packet");
+            assert!(other < 50);
+        });
+    }
 }

@@ -65,6 +65,18 @@ fn the_proxy_masquerades_only_if_the_value_is_true() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn only_the_value_cilium_gives_the_proxy_bpf_and_a_host_path() -> Result<()> {
+    for (value, is_on) in [("true", true), ("false", false), ("null", false)] {
+        let value = format!("--set=datapath.cilium={value}");
+        let rendered = render(&[&DAEMON_SET[..], &[&value]].concat())?;
+        for text in ["- --cilium\n", "- BPF\n", "hostPath"] {
+            assert_eq!(rendered.contains(text), is_on, "{text} with {value}");
+        }
+    }
+    Ok(())
+}
+
 /// `helm upgrade --reuse-values` replaces the chart's defaults with those of the installed release.
 #[test]
 fn the_rapid_profile_overrides_the_reused_default_interval() -> Result<()> {
