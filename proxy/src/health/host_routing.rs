@@ -61,8 +61,12 @@ impl HostRouting {
         }
     }
 
-    /// Why replies would not be translated, if that is known.
+    /// Why replies would not be translated, if that is known. A node without pods has no replies, and no way to learn
+    /// that the fault has ended.
     pub(super) const fn fault(&self) -> Option<Cause> {
+        if self.pods.is_empty() {
+            return None;
+        }
         self.evidence.verdict()
     }
 
@@ -84,6 +88,11 @@ impl HostRouting {
         let endpoints = ports.iter().flat_map(|port| &port.endpoints);
         let pods = BTreeSet::from_iter(endpoints.filter_map(|endpoint| host.routed_pod(endpoint)));
         self.pods = pods.into_iter().take(MAX_PODS).collect();
+        if self.pods.is_empty() {
+            // Cilium's mode may change before this node has a pod again.
+            self.has_passed = false;
+            self.round = None;
+        }
     }
 
     pub(super) const fn awaits_results(&self) -> bool {
@@ -241,6 +250,26 @@ mod tests {
         assert!(!node.detector.works());
         node.run(Mode::Legacy, Duration::from_secs(6));
         assert!(node.detector.works());
+    }
+
+    #[test]
+    fn no_result_outlasts_the_last_pod() {
+        let host = fixtures::host(Family::V4, 0);
+        for (before, after) in [
+            (Mode::Legacy, Mode::BpfHostRouting),
+            (Mode::BpfHostRouting, Mode::Legacy),
+        ] {
+            let mut node = Node::new();
+            node.run(before, Duration::from_secs(5));
+            node.detector.choose_pods(&host, &[]);
+            assert_eq!(node.detector.fault(), None);
+            node.run(after, Duration::from_secs(60));
+            node.detector
+                .choose_pods(&host, &[fixtures::port(Family::V4, 0, &[1])]);
+            assert!(!node.detector.works());
+            node.run(after, TICK);
+            assert_eq!(node.detector.works(), after == Mode::Legacy);
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Connections survive failures and planned changes, with real speakers and proxies. The failover benchmark
 //! checks the times.
 
+mod bypass;
 mod disturbances;
 mod nodes;
 mod restart;
