@@ -1,16 +1,14 @@
-//! The state machine of one IP family: decides what to steer, and keeps the back end in line with that.
+//! The state machine of one IP family: decides what to steer, and keeps the kernel's rules in line with that.
 //!
-//! The event loop has two entry points. [`Datapath::tick`] runs the detectors and checks the installed rules. If
-//! anything has changed, [`Datapath::sync`] computes new rules, installs them, and updates the report for the Lease.
+//! The event loop has two entry points:
 //!
-//! For example, a tick finds that the node's firewall keeps clients from a Service's pods. Such a firewall or route is
-//! an *obstacle*. The next sync lowers the Service's *step* from direct to masquerade, or further to kube-proxy, and
-//! publishes the obstacle so that the peers follow.
+//! - [`Datapath::tick`] runs the failure detectors and checks the installed rules. It returns whether a sync is needed.
+//! - [`Datapath::sync`] computes new rules, installs them, and updates the report for the Lease.
 //!
-//! The *host* is this node with its interfaces, the *members* are all Nodes, and the *peers* are the other nodes.
-//! Rules steer only while their *permits* last, which the proxy keeps renewing. The node's *standing* says
-//! whether it should get new flows. A node is *isolated* if firewalls between the nodes have made it leave all its
-//! Services to kube-proxy.
+//! For example, a tick finds that the node's firewall drops clients' packets to a Service's pods. The next sync makes
+//! the rules masquerade that Service, and reports the firewall in the Lease, so that the other nodes do the same.
+//!
+//! A new process passes through each [`Stage`] before it replaces the previous process's rules.
 //!
 //! The state machine reads no clock and opens no socket. Time is an argument, and every effect goes through [`Backend`].
 
@@ -40,11 +38,10 @@ use crate::backend::Backend;
 use crate::cluster::{Cluster, Member, Resolved};
 use crate::flows::{Applied, Flows};
 use crate::health::clients::LocalEndpoints;
-use crate::health::clients::findings::Published;
 use crate::health::paths::Paths;
-use crate::health::peers::Target;
-use crate::health::{Environment, Health, RoutingFault, WATCHES_FAIL};
-use crate::steering::peers::{PeerState, Peers};
+use crate::health::peers::{self, Target};
+use crate::health::{Environment, Health, WATCHES_FAIL};
+use crate::steering::peers::Peers;
 use crate::steering::{Heartbeat, Host, Standing, Steering};
 
 #[derive(Clone, Debug)]
@@ -196,30 +193,12 @@ impl<B: Backend> Datapath<B> {
         let (Some(host), Stage::Warming | Stage::Steering) = (self.node.host(), self.stage) else {
             return Vec::new();
         };
-        let members = cluster.members(self.family).into_iter();
-        let (own, others): (Vec<_>, Vec<_>) = members.partition(|member| member.address == host.address);
-        // A peer that has no rules refuses probes with an ICMP error. That can mean two things:
-        // - The peer is booting and will have rules again, so its Services should not fall back yet.
-        // - A router or a filter is in the way, and the refusals are permanent.
-        // `had_rules` marks the first case: the Leases show that both nodes were steering, on one LAN.
-        let target = |peer: Member<'_>| {
-            let was_steering_to_peer =
-                |own: &Member<'_>| own.reports_steering() && !own.reports_unreachable(peer.name);
-            let is_on_lan = host.primary.subnet(peer.address).is_some();
-            Target {
-                source: host.address,
-                had_rules: peer.reports_steering() && own.iter().any(was_steering_to_peer) && is_on_lan,
-            }
-        };
-        let probed = others
-            .into_iter()
-            .filter(|peer| self.flows.probed().contains(&peer.address));
-        probed.map(|peer| (peer.address, target(peer))).collect()
+        peers::targets(host, &cluster.members(self.family), self.flows.probed())
     }
 
     /// Does the periodic work and returns whether a sync is needed.
     pub(crate) fn tick(&mut self, cluster: &Cluster, now: Duration) -> bool {
-        let fault = self.routing_fault(cluster);
+        let fault = self.node.routing_fault(cluster, &self.peers);
         // This comes first, because the standing also decides which permits of the previous process are renewed.
         let mut needs_sync = self
             .health
@@ -265,10 +244,10 @@ impl<B: Backend> Datapath<B> {
     }
 
     /// Decides and applies the steering. Returns whether that changed any rule.
-    pub(crate) fn sync(&mut self, cluster: &Cluster, mut peers: Peers, now: Duration) -> bool {
-        peers.retain(|node, _| Family::of(*node) == self.family);
-        self.metrics.peers(self.family, &peers);
-        self.peers = peers;
+    pub(crate) fn sync(&mut self, cluster: &Cluster, mut liveness: Peers, now: Duration) -> bool {
+        liveness.retain(|node, _| Family::of(*node) == self.family);
+        self.metrics.peers(self.family, &liveness);
+        self.peers = liveness;
         if self.stage == Stage::Steering && !self.peers.values().any(|state| state.is_live()) {
             // No peer answers, perhaps because this node has lost its carrier. Look now, because the carrier may
             // return before the next check.
@@ -348,27 +327,6 @@ impl<B: Backend> Datapath<B> {
         self.fallback_fault = reason;
     }
 
-    /// Why this node cannot route clients' packets, if so. A missing default route counts only while a serving peer
-    /// on the same LAN is known to have one.
-    fn routing_fault(&self, cluster: &Cluster) -> Option<RoutingFault> {
-        if !self.node.forwards() {
-            return Some(RoutingFault::ForwardingOff);
-        }
-        let is_up_with_route = |peer: &Member<'_>| {
-            self.peers.get(&peer.address) == Some(&PeerState::Up)
-                && self
-                    .node
-                    .host()
-                    .is_some_and(|host| peer.has_default_route_on_lan_of(host.address))
-        };
-        // `Some(false)` means no default route at all. The peers' routes come from their Leases, which are current
-        // only while the watches work.
-        let lacks_route = self.node.has_default_route() == Some(false)
-            && cluster.watches_work()
-            && cluster.members(self.family).iter().any(is_up_with_route);
-        lacks_route.then_some(RoutingFault::NoDefaultRoute)
-    }
-
     /// Returns the ports to steer, each with its step and the nodes that may have its flows, and the reasons to report.
     fn decide<'c>(
         &mut self,
@@ -421,33 +379,26 @@ impl<B: Backend> Datapath<B> {
         }
         let own = members.iter().find(|member| member.name == self.config.node);
         if let Some(details) = own.and_then(|own| own.details) {
-            if let Some(vip) = details
-                .firewalled_vip
-                .filter(|vip| Family::of(*vip) == self.family)
-            {
-                self.health.restore_firewall(now, vip);
-            }
-            for (name, uid) in cluster.service_uids(self.family) {
-                if let Some(finding) = Published::read(details, &name.to_string(), uid).finding() {
-                    self.health.restore(now, uid, finding);
-                }
-            }
-            // A proxy of 0.7.0 or older publishes no verdict about the route, only the clients that it has blocked.
-            let misrouted = self.health.clients().blocked_by(Cause::NodeRoute);
-            let works = details.default_route_works.or(misrouted.map(|_| false));
-            // A reboot may have changed the default route, and no probe could show that.
-            if self.has_predecessor
-                && let Some(works) = works
-            {
-                self.node.restore_default_route(now, works);
-            }
-            // Cilium may have started in another mode after a reboot.
-            if self.has_predecessor && self.config.bypasses_cilium {
-                self.health.restore_host_routing(now, details);
-            }
+            self.restore_verdicts(now, cluster, details);
         }
         self.stage = Stage::Warming;
         true
+    }
+
+    fn restore_verdicts(&mut self, now: Duration, cluster: &Cluster, details: &FamilyDetails) {
+        self.health.restore_obstacles(now, self.family, cluster, details);
+        if !self.has_predecessor {
+            // The node has rebooted, which may have changed its default route and Cilium's mode.
+            return;
+        }
+        // A proxy of 0.7.0 or older publishes no verdict about the route, only the clients that it has blocked.
+        let misrouted = self.health.clients().blocked_by(Cause::NodeRoute);
+        if let Some(works) = details.default_route_works.or(misrouted.map(|_| false)) {
+            self.node.restore_default_route(now, works);
+        }
+        if self.config.bypasses_cilium {
+            self.health.restore_host_routing(now, details);
+        }
     }
 
     /// Checks the rules for damage, renews their permits, and rereads the interfaces. Returns whether a sync is needed.

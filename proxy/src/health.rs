@@ -51,7 +51,8 @@ use ferrolb_core::net::address::Family;
 use ferrolb_crds::datapath::{Cause, FamilyDetails};
 use ipnet::IpNet;
 
-use self::clients::{ClientMonitor, Finding, LocalEndpoints, Route};
+use self::clients::findings::Published;
+use self::clients::{ClientMonitor, LocalEndpoints, Route};
 use self::evidence::Scope;
 use self::firewall::Firewall;
 use self::host_routing::HostRouting;
@@ -196,14 +197,22 @@ impl Health {
         self.standing.update(now, is_behind, fault)
     }
 
-    /// Takes over what the previous process found about a Service.
-    pub(crate) fn restore(&mut self, now: Duration, service: &str, finding: Finding) {
-        self.clients.restore(now, service, finding);
-    }
-
-    /// Takes over the previous process's [`Self::firewalled_vip`].
-    pub(crate) const fn restore_firewall(&mut self, now: Duration, vip: IpAddr) {
-        self.firewall.restore(now, vip);
+    /// Takes over what the previous process published about this node's firewall and each Service's obstacles.
+    pub(crate) fn restore_obstacles(
+        &mut self,
+        now: Duration,
+        family: Family,
+        cluster: &Cluster,
+        details: &FamilyDetails,
+    ) {
+        if let Some(vip) = details.firewalled_vip.filter(|vip| Family::of(*vip) == family) {
+            self.firewall.restore(now, vip);
+        }
+        for (name, uid) in cluster.service_uids(family) {
+            if let Some(finding) = Published::read(details, &name.to_string(), uid).finding() {
+                self.clients.restore(now, uid, finding);
+            }
+        }
     }
 
     /// The VIP whose probes show that this node's firewall, unlike a peer's, forwards no clients.

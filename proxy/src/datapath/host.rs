@@ -23,7 +23,9 @@ use ipnet::IpNet;
 use super::{Config, node_address};
 use crate::backend::{CILIUM_INTERFACE, Network};
 use crate::cluster::{Cluster, Member};
+use crate::health::RoutingFault;
 use crate::health::default_route::{DefaultRoute, Replies};
+use crate::steering::peers::{PeerState, Peers};
 use crate::steering::{Host, Interface};
 
 /// The most addresses that a node publishes in its Lease.
@@ -65,10 +67,25 @@ impl LocalNode {
         self.substitute
     }
 
-    /// False if IP forwarding is off on the primary interface.
-    pub(super) fn forwards(&self) -> bool {
-        self.host()
-            .is_none_or(|host| !self.network.not_forwarding.contains(&host.primary.index))
+    /// Why this node cannot route clients' packets, if so. A missing default route counts only while a serving peer
+    /// on the same LAN is known to have one.
+    pub(super) fn routing_fault(&self, cluster: &Cluster, peers: &Peers) -> Option<RoutingFault> {
+        let host = self.host()?;
+        if self.network.not_forwarding.contains(&host.primary.index) {
+            return Some(RoutingFault::ForwardingOff);
+        }
+        // The peers' routes come from their Leases, which are current only while the watches work.
+        if self.network.default_source.is_some() || !cluster.watches_work() {
+            return None;
+        }
+        let is_up_with_route = |peer: &Member<'_>| {
+            peers.get(&peer.address) == Some(&PeerState::Up) && peer.has_default_route_on_lan_of(host.address)
+        };
+        let members = cluster.members(Family::of(host.address));
+        members
+            .iter()
+            .any(is_up_with_route)
+            .then_some(RoutingFault::NoDefaultRoute)
     }
 
     /// `Some(true)` if the default route uses the primary interface, and `Some(false)` if there is no default route.

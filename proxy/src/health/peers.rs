@@ -25,9 +25,11 @@
 mod link;
 mod liveness;
 mod prober;
+mod targets;
 
 pub(crate) use self::link::Link;
 pub(crate) use self::liveness::heartbeat_timeout;
 #[cfg(test)]
 pub(crate) use self::liveness::{Liveness, Replies, heartbeat_interval};
 pub(crate) use self::prober::{Prober, Target, Targets};
+pub(crate) use self::targets::targets;
