@@ -483,7 +483,6 @@ mod bench {
     /// a program that does nothing shows.
     #[test]
     #[ignore = "needs root; run by cargo xtask test"]
-    #[expect(clippy::print_stdout, reason = "the figures are the result")]
     fn other_packets_lose_less_than_50_ns() {
         for_each_family("", |mut node| {
             node.start();

@@ -21,7 +21,7 @@ const NO_CONNTRACK: &str = "table inet imitation { chain raw { type filter hook 
 #[tokio::test(flavor = "multi_thread")]
 async fn steers_unmasqueraded_and_only_while_replies_are_translated() -> Result<()> {
     let stage = Stage::start(3).await?;
-    let lab = &stage.lab;
+    let lab = stage.lab();
     give_each_proxy_a_bpf_file_system(lab)?;
     let flags = [
         "--cilium",
