@@ -5,6 +5,7 @@ on:
     inputs:
       name: {type: string, required: true, description: Names the cache and the logs.}
       command: {type: string, required: true, description: The arguments of cargo xtask.}
+      cilium: {type: string, default: "", description: The version of Cilium to download for the command.}
 
 permissions:
   contents: read
@@ -32,6 +33,19 @@ jobs:
           sudo sysctl fs.inotify.max_user_instances=1024 net.core.netdev_max_backlog=16384 \
             net.ipv{4,6}.neigh.default.gc_thresh{2=131072,3=262144}
       - run: sudo modprobe br_netfilter
+      - if: inputs.cilium != ''
+        name: Download Cilium
+        env:
+          VERSION: ${{ inputs.cilium }}
+        run: |
+          mkdir "$RUNNER_TEMP/cilium"
+          cd "$RUNNER_TEMP/cilium"
+          helm pull cilium --repo https://helm.cilium.io --version "$VERSION"
+          for name in cilium operator-generic; do
+            image="quay.io/cilium/$name:v$VERSION"
+            skopeo copy "docker://$image" "docker-archive:$name.tar:$image"
+          done
+          echo "FERROLB_CILIUM_DIR=$PWD" >> "$GITHUB_ENV"
       - id: cache
         uses: actions/cache/restore@v4
         with:

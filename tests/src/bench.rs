@@ -13,12 +13,15 @@ use clap::Subcommand;
 mod allocate;
 mod baseline;
 mod bgp;
+mod cilium;
+mod comparison;
 mod control_plane;
 mod datapath;
 mod delivery;
 mod failover;
 mod idle;
 mod ingress;
+mod load;
 mod rest;
 mod restart;
 mod rounds;
@@ -48,6 +51,8 @@ pub enum Bench {
     Bgp(bgp::Args),
     /// Failed requests behind Traefik when a node loses power, with retries, endpoint withdrawal or neither.
     Ingress,
+    /// Failover and rates compared with Cilium's own announcements. FERROLB_CILIUM_DIR names its chart and images.
+    Cilium(cilium::Args),
 }
 
 impl Bench {
@@ -63,6 +68,7 @@ impl Bench {
             Self::Datapath(args) => datapath::run(args).await,
             Self::ControlPlane(args) => control_plane::run(args).await,
             Self::Bgp(args) => bgp::run(args).await,
+            Self::Cilium(args) => cilium::run(args).await,
             Self::Ingress => ingress::run().await,
         }
     }

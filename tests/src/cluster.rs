@@ -14,7 +14,7 @@ use crate::lab::network::MAX_NODES;
 use crate::lab::node::NodeKind;
 use crate::lab::ssh::SUDO_PASSWORD;
 use crate::lab::teardown::tear_down;
-use crate::lab::{Lab, clock};
+use crate::lab::{Lab, cilium, clock};
 
 /// The cluster subcommands.
 #[derive(Clone, Debug, Subcommand)]
@@ -42,6 +42,9 @@ pub struct UpArgs {
     /// kube-proxy mode.
     #[arg(long, value_enum, default_value_t)]
     pub proxy: ProxyMode,
+    /// Install Cilium in this mode, in place of kube-proxy. FERROLB_CILIUM_DIR names the directory of its archives.
+    #[arg(long, value_enum, value_name = "MODE", conflicts_with_all = ["kind", "proxy"])]
+    pub cilium: Option<cilium::Mode>,
     /// Start an image registry instead of preloading FerroLB's images, to try `cargo xtask install`.
     #[arg(long)]
     pub registry: bool,
@@ -65,6 +68,9 @@ pub async fn run(command: Command) -> Result<()> {
 async fn up(args: UpArgs) -> Result<()> {
     let started = clock::now();
     let mut builder = Lab::builder().nodes(args.nodes, args.kind).proxy(args.proxy);
+    if let Some(mode) = args.cilium {
+        builder = builder.cilium(cilium::Release::from_env()?, mode);
+    }
     let is_empty = args.registry || args.ssh;
     if is_empty {
         builder = builder.without_product_images();

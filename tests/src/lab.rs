@@ -32,6 +32,7 @@ use self::product::Controller;
 use crate::chart;
 use crate::oracle::Oracle;
 
+pub mod cilium;
 mod clients;
 pub mod clock;
 mod eventually;
@@ -51,6 +52,7 @@ pub use self::ferrolb::owners::Owned;
 pub use self::ferrolb::setup::{VIPS, WEB};
 pub use self::ferrolb::speaker_state::Held;
 pub use self::ferrolb::{claims, objects, owner_fault, product};
+pub use self::kubernetes::workload::merge;
 pub use self::kubernetes::{registry, writes};
 pub(crate) use self::lifecycle::lean;
 pub use self::lifecycle::shared::SharedLab;
@@ -72,6 +74,8 @@ pub struct LabBuilder {
     has_default_timers: bool,
     node_timers: Timers,
     runs_workload_controllers: bool,
+    cilium: Option<cilium::Release>,
+    cilium_values: Vec<&'static str>,
     setup: Setup,
 }
 
@@ -224,6 +228,7 @@ impl LabBuilder {
                 has_virtual_time: self.has_virtual_time,
                 keeps_nodes_ready: self.keeps_nodes_ready,
                 timers: self.node_timers,
+                cilium_images: self.cilium.as_ref().map(|release| release.images.clone()),
             })),
         };
         let mut lab = Lab {
@@ -256,6 +261,9 @@ impl LabBuilder {
         }
         for node in &lab.nodes {
             node.release()?;
+        }
+        if let Some(release) = &self.cilium {
+            lab.install_cilium(release, &self.cilium_values).await?;
         }
         let names: Vec<_> = lab.nodes.iter().map(Node::name).collect();
         lab.wait_nodes_ready(&names, true).await?;

@@ -19,6 +19,9 @@ pub(crate) struct Args {
     benchmark: Benchmark,
     #[command(flatten)]
     kubernetes: Kubernetes,
+    /// Use the tests' unoptimized binaries, which build faster. Only figures of the kernel's work stay meaningful.
+    #[arg(long)]
+    unoptimized: bool,
     /// Passed to the benchmark; list them with `cargo xtask bench failover -- --help`.
     #[arg(last = true)]
     options: Vec<OsString>,
@@ -46,12 +49,17 @@ enum Benchmark {
     Bgp,
     /// Failed requests behind Traefik when a node loses power, with retries, endpoint withdrawal or neither.
     Ingress,
+    /// Failover and rates compared with Cilium's own announcements. FERROLB_CILIUM_DIR names its chart and images.
+    Cilium,
 }
 
 impl Benchmark {
     /// Whether some of its budgets are ratios to the baseline release.
     fn depends_on_processor(self) -> bool {
-        !matches!(self, Self::Failover | Self::ControlPlane | Self::Ingress)
+        !matches!(
+            self,
+            Self::Failover | Self::ControlPlane | Self::Ingress | Self::Cilium
+        )
     }
 }
 
@@ -68,6 +76,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         Benchmark::ControlPlane => "control-plane",
         Benchmark::Bgp => "bgp",
         Benchmark::Ingress => "ingress",
+        Benchmark::Cilium => "cilium",
     };
     let mut arguments: Vec<OsString> = vec!["bench".into(), benchmark.into()];
     arguments.extend(args.options.iter().cloned());
@@ -78,11 +87,23 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     {
         return lab::run(workspace, None, &arguments);
     }
-    let mut artifacts = Artifacts::prepare(workspace, &args.kubernetes, Profile::Release)?;
+    if matches!(args.benchmark, Benchmark::Cilium) {
+        lab::cilium::directory()?;
+    }
+    let profile = if args.unoptimized {
+        Profile::Lab
+    } else {
+        Profile::Release
+    };
+    let mut artifacts = Artifacts::prepare(workspace, &args.kubernetes, profile)?;
     if args.benchmark.depends_on_processor() {
         artifacts.add_optimized_release(&Release::baseline()?)?;
     }
-    binaries::build_release(workspace)?;
+    if args.unoptimized {
+        binaries::build_lab(workspace, &binaries::SHIPPED)?;
+    } else {
+        binaries::build_release(workspace)?;
+    }
     artifacts.add_product()?;
     match args.benchmark {
         // keepalived is the baseline.
@@ -107,7 +128,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
             binaries::build_lab(workspace, &[binaries::PLUGIN])?;
             artifacts.add_plugin()?;
         }
-        Benchmark::Datapath => {
+        Benchmark::Datapath | Benchmark::Cilium => {
             artifacts.add(&debian::WEB)?;
             artifacts.add(&debian::DNS)?;
         }

@@ -3,6 +3,7 @@
 //! xtask prepares the artifacts and then calls `exec`, so that Ctrl-C reaches the process that cleans up.
 
 pub(crate) mod artifacts;
+pub(crate) mod cilium;
 pub(crate) mod cluster;
 pub(crate) mod demo;
 pub(crate) mod preflight;

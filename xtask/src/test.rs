@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 
 use self::tier::Tier;
 use crate::lab::artifacts::{Artifacts, Kubernetes, debian};
-use crate::lab::preflight;
+use crate::lab::{cilium, preflight};
 use crate::packaging::binaries::{self, Profile};
 use crate::release::compat;
 use crate::release::history::Release;
@@ -43,6 +43,9 @@ pub(crate) struct Args {
     /// Run a short form of each benchmark instead, and fail if one misses a budget. Needs an idle machine.
     #[arg(long, conflicts_with_all = ["full", "vm"])]
     benchmarks: bool,
+    /// Run the tests with real Cilium instead. FERROLB_CILIUM_DIR must name a directory with its chart and images.
+    #[arg(long, conflicts_with_all = ["full", "vm", "benchmarks", "tiers"])]
+    cilium: bool,
     /// Only this tier; may be repeated. `--rung` is a deprecated alias.
     #[arg(long = "tier", alias = "rung", value_name = "TIER", value_enum)]
     tiers: Vec<Tier>,
@@ -62,6 +65,7 @@ pub(crate) enum Suite {
     Full,
     Benchmarks,
     Vm,
+    Cilium,
 }
 
 /// Runs the command.
@@ -86,14 +90,16 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
         run_doc_examples(workspace)?;
     }
     if suite == Suite::Default {
-        process::note("`cargo xtask test --full`, `--benchmarks` and `--vm`, as root, run the skipped tests");
+        process::note(
+            "`cargo xtask test --full`, `--benchmarks`, `--vm` and `--cilium` run the skipped tests",
+        );
     }
     Ok(())
 }
 
 fn prepare<'a>(workspace: &'a Workspace, args: &Args, suite: Suite) -> Result<Artifacts<'a>> {
     // An unoptimized proxy alone would saturate an emulated CPU.
-    let is_release = suite != Suite::Default;
+    let is_release = !matches!(suite, Suite::Default | Suite::Cilium);
     let profile = if is_release {
         Profile::Release
     } else {
@@ -153,6 +159,9 @@ fn run_doc_examples(workspace: &Workspace) -> Result<()> {
 impl Args {
     /// Checks that this machine can run the selected tiers.
     pub(crate) fn preflight(&self) -> Result<()> {
+        if self.cilium {
+            cilium::directory()?;
+        }
         if self.needs_cluster() {
             preflight::check().context("cannot run the end-to-end tests (`cargo test` runs the others)")?;
         }
@@ -182,7 +191,11 @@ impl Args {
             Suite::Full => Some("--profile=full"),
             Suite::Benchmarks => Some("--profile=benchmarks"),
             Suite::Vm => Some("--profile=vm"),
+            Suite::Cilium => Some("--profile=cilium"),
         });
+        if suite == Suite::Cilium {
+            command.env(cilium::VARIABLE, cilium::directory()?);
+        }
         if matches!(suite, Suite::Full | Suite::Benchmarks) {
             command.envs([("FERROLB_FULL", "1"), ("FERROLB_STRICT", "1")]);
         } else {
@@ -210,6 +223,7 @@ impl Args {
     fn suite(&self, workspace: &Workspace) -> Result<Suite> {
         let (requested, later): (_, &[_]) = match self {
             Self { vm: true, .. } => return Ok(Suite::Vm),
+            Self { cilium: true, .. } => return Ok(Suite::Cilium),
             Self { benchmarks: true, .. } => return Ok(Suite::Benchmarks),
             Self { full: true, .. } => (Suite::Full, &[Suite::Benchmarks]),
             _ => (Suite::Default, &[Suite::Full, Suite::Benchmarks]),

@@ -5,7 +5,7 @@ mod commands;
 mod crds;
 mod examples;
 mod fixtures;
-mod install;
+pub(crate) mod install;
 mod kubeadm;
 mod monitoring;
 mod nodes;

@@ -1,8 +1,8 @@
 //! End-to-end tests against a real control plane.
 //!
 //! The first module of a test's path is its tier: `api` has the control plane alone, `lab` real
-//! binaries as processes of node namespaces, `cluster` real nodes that run the chart's pods. Modules
-//! without tests are what several of these have in common.
+//! binaries as processes of node namespaces, `cluster` real nodes that run the chart's pods, and `cilium`
+//! such nodes with real Cilium. Modules without tests are what several of these have in common.
 
 #![allow(
     clippy::unwrap_used,
@@ -16,6 +16,7 @@
 mod api;
 mod browser;
 mod churn;
+mod cilium;
 mod cluster;
 mod exit;
 mod lab;

@@ -278,7 +278,7 @@ impl Lab {
 }
 
 /// Recursively merges `from` into `into`.
-fn merge(into: &mut Value, from: Value) {
+pub fn merge(into: &mut Value, from: Value) {
     match (into, from) {
         (Value::Object(into), Value::Object(from)) => {
             for (key, value) in from {

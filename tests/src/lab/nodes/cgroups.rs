@@ -30,8 +30,9 @@ pub(crate) fn processes(cgroup: &Path) -> Result<Vec<i32>> {
     Ok(pids)
 }
 
-/// Creates the cgroup `LAB/NODE` with every controller of the machine.
-pub(crate) fn create(cgroup: &Path) -> Result<()> {
+/// Creates the cgroup `LAB/NODE` with every controller of the machine. All pods of the lab together get the CPU time
+/// of `weight` host processes.
+pub(crate) fn create(cgroup: &Path, weight: u32) -> Result<()> {
     for root in roots() {
         let node = root.join(cgroup);
         let lab = node.parent().context("the cgroup has no parent")?;
@@ -53,18 +54,27 @@ pub(crate) fn create(cgroup: &Path) -> Result<()> {
                 write(&node.join(file), &all)?;
             }
         }
-        prioritize(lab)?;
+        prioritize(lab, weight)?;
     }
     Ok(())
 }
 
-/// Real nodes have CPUs of their own. Here all pods of a lab would share the weight of a single host process, and a
-/// speaker could wait hundreds of milliseconds behind the control planes and kubelets of other labs.
-fn prioritize(lab: &Path) -> Result<()> {
-    // 100 times the default, under cgroup v1 and v2.
-    for (file, weight) in [("cpu.shares", "102400"), ("cpu.weight", "10000")] {
+/// The directory of the cgroup `LAB/NODE` under cgroup v2. A machine with cgroup v1 mounts that hierarchy beside the
+/// others, and runc puts containers in both.
+pub(crate) fn create_v2(cgroup: &Path) -> Result<PathBuf> {
+    let roots = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(Path::new);
+    let root = roots.iter().find(|root| root.join("cgroup.controllers").exists());
+    let root = root.context("Cilium needs cgroup v2 at /sys/fs/cgroup or /sys/fs/cgroup/unified")?;
+    let node = root.join(cgroup);
+    fs::create_dir_all(&node).with_context(|| format!("cannot create {}", node.display()))?;
+    Ok(node)
+}
+
+fn prioritize(lab: &Path, weight: u32) -> Result<()> {
+    // The defaults under cgroup v1 and v2.
+    for (file, default) in [("cpu.shares", 1024), ("cpu.weight", 100)] {
         if lab.join(file).exists() {
-            write(&lab.join(file), weight)?;
+            write(&lab.join(file), &(default * weight).to_string())?;
         }
     }
     Ok(())

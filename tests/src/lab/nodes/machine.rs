@@ -43,7 +43,7 @@ impl Machine {
                 addresses.management()
             ),
         ])?;
-        add_routes(&machine.netns, addresses, site.nodes)?;
+        add_routes(&machine.netns, addresses, site.routed_nodes())?;
         Ok(machine)
     }
 

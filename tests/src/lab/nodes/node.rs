@@ -1,11 +1,12 @@
 //! A lab node. The submodules control its power, links, speaker and pods.
 
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use nix::sys::signal::Signal;
+use nix::unistd::Pid;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use super::app::AppPod;
@@ -44,7 +45,20 @@ pub(crate) struct Site {
     pub(crate) has_virtual_time: bool,
     pub(crate) keeps_nodes_ready: bool,
     pub(crate) timers: Timers,
+    /// The images of Cilium, if it is the pod network.
+    pub(crate) cilium_images: Option<Vec<PathBuf>>,
     pub(crate) oracle: Oracle,
+}
+
+impl Site {
+    /// The number of nodes whose pods the lab routes itself. Cilium adds its own routes.
+    pub(crate) fn routed_nodes(&self) -> u8 {
+        if self.cilium_images.is_some() {
+            0
+        } else {
+            self.nodes
+        }
+    }
 }
 
 /// How a node runs programs.
@@ -146,6 +160,16 @@ impl Node {
         self.pod_node().load_image(&self.site.artifacts, archive)
     }
 
+    /// A process of one of its pods whose command line contains the text.
+    pub fn pod_process(&self, text: &str) -> Result<Pid> {
+        self.pod_node().pod_process(text)
+    }
+
+    /// The directory in which a pod node's kubelet keeps the logs of its current pods.
+    pub fn pod_logs(&self) -> PathBuf {
+        self.pod_node().pod_logs()
+    }
+
     /// Restarts a pod node's kubelet, which then requests new tokens.
     pub fn restart_kubelet(&self) -> Result<()> {
         self.pod_node().signal_kubelet(Signal::SIGKILL)
@@ -199,6 +223,15 @@ impl Node {
         });
         for cause in [Cause::Power, Cause::Cable, Cause::Freeze] {
             self.tell(NodeEvent::Reachable(cause));
+        }
+    }
+
+    /// The init process of a node that runs pods.
+    fn init(&self, netns: &Netns) -> Result<Launch> {
+        let (site, node) = (&self.site, self.pod_node());
+        match &site.cilium_images {
+            Some(images) => node.prepare_for_cilium(&site.artifacts, netns, images, site.timers),
+            None => node.prepare(&site.artifacts, netns, *self.proxy_mode.lock(), site.timers),
         }
     }
 

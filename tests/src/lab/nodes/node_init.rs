@@ -32,6 +32,15 @@ pub const KUBELET_SYSCTLS: [&str; 6] = [
     "/proc/sys/vm/panic_on_oom",
 ];
 
+/// Host-wide sysctls that Cilium's agent overwrites at start-up. Only a reboot would restore the first.
+pub const CILIUM_SYSCTLS: [&str; 2] = [
+    "/proc/sys/kernel/unprivileged_bpf_disabled",
+    "/proc/sys/kernel/timer_migration",
+];
+
+/// Where a Cilium node sees its own cgroup v2 subtree. Cilium attaches its socket programs there.
+pub(crate) const CILIUM_CGROUP: &str = "/run/node-cgroup";
+
 /// Options of `ferrolb-lab node-init`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
@@ -75,6 +84,12 @@ enum Cluster {
         #[arg(long)]
         kube_proxy: PathBuf,
     },
+    /// Start only the kubelet. Cilium provides the pod network and replaces kube-proxy.
+    Cilium {
+        /// The kubelet's kubeconfig.
+        #[arg(long)]
+        kubeconfig: PathBuf,
+    },
     /// Let kubeadm configure and start the kubelet.
     Kubeadm {
         /// The stand-in for the kubelet's systemd unit.
@@ -83,24 +98,50 @@ enum Cluster {
     },
 }
 
+impl Cluster {
+    /// Real nodes have CPUs of their own. With a weight of 1, a speaker could wait hundreds of milliseconds behind the
+    /// control planes and kubelets of other labs. With 100, Cilium's compilers would starve their own API server.
+    fn cpu_weight(&self) -> u32 {
+        match self {
+            Self::Lab { .. } | Self::Kubeadm { .. } => 100,
+            Self::Cilium { .. } => 2,
+        }
+    }
+}
+
 /// Runs until the node is powered off or one of its daemons exits.
 pub async fn main(args: Args) -> Result<()> {
     fs::write("/proc/sys/kernel/hostname", &args.name).context("cannot set the host name")?;
-    cgroups::create(&args.cgroup)?;
-    if matches!(args.cluster, Cluster::Kubeadm { .. }) {
-        args.mount_for_kubeadm()?;
+    cgroups::create(&args.cgroup, args.cluster.cpu_weight())?;
+    match args.cluster {
+        Cluster::Lab { .. } => {
+            args.mount()?;
+            args.install_cni_config()?;
+        }
+        Cluster::Cilium { .. } => {
+            // Cilium's pods would create /opt/cni and /lib/modules.
+            args.overlay(&["/etc", "/opt", "/usr/lib", "/usr/libexec", "/var/lib"])?;
+            args.mount()?;
+            args.confine_cilium()?;
+        }
+        Cluster::Kubeadm { .. } => {
+            args.mount_for_kubeadm()?;
+            args.mount()?;
+            args.install_cni_config()?;
+        }
     }
-    args.mount()?;
-    args.shadow_sysctls()?;
+    args.shadow_sysctls(&KUBELET_SYSCTLS)?;
     let mut others = vec![("containerd", args.start_containerd().await?)];
     args.import_images()?;
-    if let Cluster::Lab { kube_proxy, .. } = &args.cluster {
+    if !matches!(args.cluster, Cluster::Kubeadm { .. }) {
         let released = args.directory.join(RELEASED);
         eventually(CONTROL_PLANE, "the control plane is ready", async || {
             fs::metadata(&released).context("no marker file yet")?;
             Ok(())
         })
         .await?;
+    }
+    if let Cluster::Lab { kube_proxy, .. } = &args.cluster {
         let mut command = Command::new(&args.kc);
         command.arg("kube-proxy").arg(flag("--config", kube_proxy));
         others.push(("kube-proxy", args.start("kube-proxy", &mut command)?));
@@ -121,8 +162,7 @@ impl Args {
                 fs::create_dir_all(directory)
                     .with_context(|| format!("cannot create {}", directory.display()))?;
             }
-            mount(Some(&own), &seen, None::<&str>, MsFlags::MS_BIND, None::<&str>)
-                .with_context(|| format!("cannot bind {}", seen.display()))?;
+            bind(&own, &seen)?;
         }
         for path in ["/var/lib/kubelet", "/var/lib/containerd"] {
             mount_new("tmpfs", path, "mode=755")?;
@@ -130,6 +170,10 @@ impl Args {
         share(Path::new("/run"))?;
         fs::create_dir_all("/run/lock")?;
         fs::create_dir_all("/etc/cni/net.d")?;
+        Ok(())
+    }
+
+    fn install_cni_config(&self) -> Result<()> {
         fs::copy(
             self.directory.join("cni.conflist"),
             "/etc/cni/net.d/10-lab.conflist",
@@ -137,9 +181,26 @@ impl Args {
         Ok(())
     }
 
-    /// Gives kubeadm empty directories. The overlays keep their mount points and other new files off the host.
+    /// Keeps Cilium's maps, socket programs and sysctls within the node.
+    fn confine_cilium(&self) -> Result<()> {
+        mount_new("bpf", "/sys/fs/bpf", "mode=700")?;
+        fs::create_dir_all(CILIUM_CGROUP)?;
+        bind(&cgroups::create_v2(&self.cgroup)?, Path::new(CILIUM_CGROUP))?;
+        self.shadow_sysctls(&CILIUM_SYSCTLS)
+    }
+
+    /// Gives kubeadm empty directories.
     fn mount_for_kubeadm(&self) -> Result<()> {
-        for path in ["/etc", "/var/lib", "/usr/libexec"] {
+        self.overlay(&["/etc", "/var/lib", "/usr/libexec"])?;
+        for path in ["/etc/kubernetes", "/etc/ferrolb", "/var/lib/etcd"] {
+            mount_new("tmpfs", path, "mode=700")?;
+        }
+        Ok(())
+    }
+
+    /// Keeps mount points and other new files under these directories off the host.
+    fn overlay(&self, paths: &[&str]) -> Result<()> {
+        for path in paths {
             let own = self.directory.join("overlay").join(path.trim_start_matches('/'));
             let (upper, work) = (own.join("upper"), own.join("work"));
             for directory in [&upper, &work] {
@@ -150,26 +211,16 @@ impl Args {
             let layers = format!("lowerdir={path},upperdir={upper},workdir={work}");
             mount_new("overlay", path, &layers)?;
         }
-        for path in ["/etc/kubernetes", "/etc/ferrolb", "/var/lib/etcd"] {
-            mount_new("tmpfs", path, "mode=700")?;
-        }
         Ok(())
     }
 
-    /// Mounts plain files over [`KUBELET_SYSCTLS`]. Otherwise the host would, for one, reboot on a kernel oops.
-    fn shadow_sysctls(&self) -> Result<()> {
-        for sysctl in KUBELET_SYSCTLS {
+    /// Mounts plain files over sysctls. Otherwise the host would, for one, reboot on a kernel oops.
+    fn shadow_sysctls(&self, sysctls: &[&str]) -> Result<()> {
+        for sysctl in sysctls {
             let shadow = self.directory.join(sysctl.trim_start_matches('/'));
             fs::create_dir_all(shadow.parent().unwrap_or(&self.directory))?;
             fs::write(&shadow, "-1").with_context(|| format!("cannot write {}", shadow.display()))?;
-            mount(
-                Some(&shadow),
-                sysctl,
-                None::<&str>,
-                MsFlags::MS_BIND,
-                None::<&str>,
-            )
-            .with_context(|| format!("cannot bind {sysctl}"))?;
+            bind(&shadow, Path::new(sysctl))?;
         }
         Ok(())
     }
@@ -205,7 +256,7 @@ impl Args {
         let addresses: Vec<String> = self.addresses.iter().map(IpAddr::to_string).collect();
         let mut kubelet;
         match &self.cluster {
-            Cluster::Lab { kubeconfig, .. } => {
+            Cluster::Lab { kubeconfig, .. } | Cluster::Cilium { kubeconfig } => {
                 kubelet = Command::new(&self.kc);
                 kubelet
                     .arg("kubelet")
@@ -283,6 +334,11 @@ fn mount_new(kind: &str, path: &str, options: &str) -> Result<()> {
     fs::create_dir_all(path).with_context(|| format!("cannot create {path}"))?;
     mount(Some("lab"), path, Some(kind), MsFlags::empty(), Some(options))
         .with_context(|| format!("cannot mount {kind} on {path}"))
+}
+
+fn bind(source: &Path, target: &Path) -> Result<()> {
+    mount(Some(source), target, None::<&str>, MsFlags::MS_BIND, None::<&str>)
+        .with_context(|| format!("cannot bind {}", target.display()))
 }
 
 /// Makes mounts under `path` propagate to pods.

@@ -45,18 +45,38 @@ impl PodNode {
         proxy: ProxyMode,
         timers: Timers,
     ) -> Result<Launch> {
-        let init = self.prepare_runtime(artifacts, netns)?;
-        self.write(
-            "kubelet.yaml",
-            &(self.kubelet_settings(timers) + &self.kubelet_security()),
-        )?;
-        let kubeconfig = self.home.pki(&format!("node-{}.kubeconfig", self.node.name()));
+        let init = self.prepare_runtime(artifacts, netns, DEBIAN_CNI_PLUGINS)?;
+        let kubeconfig = self.configure_kubelet(timers)?;
         let kube_proxy = kube_proxy::configure(&self.home, self.node, proxy, timers)?;
         Ok(init.args([
             "lab".to_owned(),
             flag("kubeconfig", &kubeconfig),
             flag("kube-proxy", &kube_proxy),
         ]))
+    }
+
+    /// Like [`PodNode::prepare`], for a node that gets its CNI plugin from Cilium and has no kube-proxy.
+    pub(crate) fn prepare_for_cilium(
+        &self,
+        artifacts: &Artifacts,
+        netns: &Netns,
+        images: &[PathBuf],
+        timers: Timers,
+    ) -> Result<Launch> {
+        let init = self.prepare_runtime(artifacts, netns, "/opt/cni/bin")?;
+        let kubeconfig = self.configure_kubelet(timers)?;
+        Ok(init
+            .args(images.iter().map(|image| flag("image", image)))
+            .args(["cilium".to_owned(), flag("kubeconfig", &kubeconfig)]))
+    }
+
+    /// Writes the kubelet's configuration, and returns the path of its kubeconfig.
+    fn configure_kubelet(&self, timers: Timers) -> Result<PathBuf> {
+        self.write(
+            "kubelet.yaml",
+            &(self.kubelet_settings(timers) + &self.kubelet_security()),
+        )?;
+        Ok(self.home.pki(&format!("node-{}.kubeconfig", self.node.name())))
     }
 
     /// Like [`PodNode::prepare`], for a node whose kubelet kubeadm configures and `service` runs.
@@ -66,7 +86,7 @@ impl PodNode {
         netns: &Netns,
         service: &Path,
     ) -> Result<Launch> {
-        let init = self.prepare_runtime(artifacts, netns)?;
+        let init = self.prepare_runtime(artifacts, netns, DEBIAN_CNI_PLUGINS)?;
         // A drop-in, because kubeadm gives all nodes the same configuration and each needs its own `cgroupRoot`.
         fs::create_dir_all(self.directory().join(KUBELET_DROP_INS))?;
         self.write(
@@ -80,7 +100,7 @@ impl PodNode {
     }
 
     /// Writes the configuration of containerd and CNI, and returns the init command without its subcommand.
-    fn prepare_runtime(&self, artifacts: &Artifacts, netns: &Netns) -> Result<Launch> {
+    fn prepare_runtime(&self, artifacts: &Artifacts, netns: &Netns, cni_plugins: &str) -> Result<Launch> {
         fs::create_dir_all(self.directory())
             .with_context(|| format!("cannot create {}", self.directory().display()))?;
         if netns.is_in_guest() {
@@ -88,7 +108,7 @@ impl PodNode {
             let run = self.directory().join("run").display().to_string();
             netns.exec("mount", &["--mkdir", "--types=tmpfs", "run", &run])?;
         }
-        self.write("containerd.toml", &containerd_config())?;
+        self.write("containerd.toml", &containerd_config(cni_plugins))?;
         // containerd replaces an empty file with the host's, which may link into the hidden /run.
         self.write("resolv.conf", "nameserver 127.0.0.1\n")?;
         self.write("cni.conflist", &self.cni_config())?;
@@ -149,13 +169,20 @@ impl PodNode {
 
     /// Sends a signal to the speaker in its pod.
     pub(crate) fn signal_speaker(&self, signal: Signal) -> Result<()> {
-        let is_speaker = |pid: &i32| {
-            fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "ferrolb-speaker")
+        Ok(kill(self.pod_process("ferrolb-speaker")?, signal)?)
+    }
+
+    /// A pod's process whose command line contains the text.
+    pub(crate) fn pod_process(&self, text: &str) -> Result<Pid> {
+        let matches = |pid: &i32| {
+            let command = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            command.replace('\0', " ").contains(text)
         };
         let pid = cgroups::processes(&self.cgroup().join("kubepods"))?
             .into_iter()
-            .find(is_speaker);
-        Ok(kill(Pid::from_raw(pid.context("no speaker pod runs")?), signal)?)
+            .find(matches);
+        let pid = pid.with_context(|| format!("no pod on {} runs {text}", self.node.name()))?;
+        Ok(Pid::from_raw(pid))
     }
 
     /// Sends the kubelet a signal. If it exits, the node's init starts another.
@@ -260,6 +287,8 @@ tlsPrivateKeyFile: {key}
     }
 }
 
+const DEBIAN_CNI_PLUGINS: &str = "/usr/lib/cni";
+
 /// The file whose presence lets the kubelet start.
 pub(crate) const RELEASED: &str = "released";
 
@@ -271,8 +300,9 @@ fn flag(name: &str, path: &Path) -> String {
 }
 
 /// Accepted by containerd 1.6 and 2.
-fn containerd_config() -> String {
-    "\
+fn containerd_config(cni_plugins: &str) -> String {
+    format!(
+        "\
 version = 2
 disabled_plugins = [\"io.containerd.snapshotter.v1.btrfs\", \"io.containerd.snapshotter.v1.zfs\", \
      \"io.containerd.snapshotter.v1.devmapper\", \"io.containerd.snapshotter.v1.aufs\"]
@@ -289,8 +319,8 @@ disabled_plugins = [\"io.containerd.snapshotter.v1.btrfs\", \"io.containerd.snap
       [plugins.\"io.containerd.grpc.v1.cri\".containerd.runtimes.runc.options]
         SystemdCgroup = false
   [plugins.\"io.containerd.grpc.v1.cri\".cni]
-    bin_dir = \"/usr/lib/cni\"
+    bin_dir = \"{cni_plugins}\"
     conf_dir = \"/etc/cni/net.d\"
 "
-    .to_owned()
+    )
 }

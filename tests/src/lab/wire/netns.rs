@@ -13,6 +13,7 @@ use std::thread;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use nix::sched::{CloneFlags, setns};
+use nix::unistd::Pid;
 
 use crate::lab::artifacts::lab_program;
 use crate::lab::home::{LabId, MARK};
@@ -52,6 +53,13 @@ impl Netns {
                 to,
             }),
         )
+    }
+
+    /// Names the namespace of a process, such as a pod's.
+    pub(crate) fn of_process(lab: &LabId, role: &str, pid: Pid) -> Result<Self> {
+        let netns = Self::named(lab, role, None);
+        run(Command::new("ip").args(["netns", "attach", &netns.name, &pid.to_string()]))?;
+        Ok(netns)
     }
 
     fn named(lab: &LabId, role: &str, guest: Option<GuestRoute>) -> Self {

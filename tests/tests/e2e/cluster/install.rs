@@ -25,10 +25,10 @@ mod unattended;
 const POOL: &str = "192.0.2.200-192.0.2.240";
 
 /// A shell outside the checkout, in which `cargo xtask` packs the binaries under test instead of building them.
-struct User {
+pub(crate) struct User {
     registry: Option<Registry>,
-    ssh: Option<Ssh>,
-    lab: Lab,
+    pub(crate) ssh: Option<Ssh>,
+    pub(crate) lab: Lab,
 }
 
 impl User {
@@ -49,7 +49,7 @@ impl User {
         Self::with(Lab::builder().pod_nodes(nodes).keep_nodes_ready()).await
     }
 
-    async fn with(lab: LabBuilder) -> Result<Self> {
+    pub(crate) async fn with(lab: LabBuilder) -> Result<Self> {
         let lab = lab.without_product_images().start().await?;
         let user = Self {
             registry: None,
@@ -66,7 +66,7 @@ impl User {
         Ok(user)
     }
 
-    fn run(&self, command: &str) -> Result<String> {
+    pub(crate) fn run(&self, command: &str) -> Result<String> {
         let (home, tools) = (self.lab.home().path("user"), self.lab.artifacts().tools());
         let built = Path::new(env!("CARGO_BIN_EXE_ferrolb-lab")).with_file_name("");
         let (kubeconfig, xtask) = (self.lab.kubeconfig(), chart::source().join("xtask"));

@@ -33,14 +33,7 @@ impl Node {
         let launches = match site.kind {
             NodeKind::Processes if site.keeps_nodes_ready => vec![self.kube_proxy(&netns)?],
             NodeKind::Processes => vec![self.kube_proxy(&netns)?, self.agent(&netns)?],
-            NodeKind::Pods => {
-                vec![self.pod_node().prepare(
-                    &site.artifacts,
-                    &netns,
-                    *self.proxy_mode.lock(),
-                    self.site.timers,
-                )?]
-            }
+            NodeKind::Pods => vec![self.init(&netns)?],
             NodeKind::Bare => Vec::new(),
         };
         for pod in &mut state.pods {
@@ -119,6 +112,18 @@ impl Node {
         Ok(())
     }
 
+    /// Cuts both links. Other hosts cannot tell that from a power cut, and the node needs no time to boot afterward.
+    pub fn unplug(&self) -> Result<()> {
+        self.cut_link()?;
+        self.cut_management()
+    }
+
+    /// Undoes [`Node::unplug`].
+    pub fn plug_in(&self) -> Result<()> {
+        self.restore_management()?;
+        self.restore_link()
+    }
+
     /// Removes the LAN's addresses and with them its routes, as systemd-networkd does when the carrier is lost.
     pub fn remove_addresses(&self) -> Result<()> {
         self.netns()?.ip(&["address flush dev eth0 scope global"])?;
@@ -133,7 +138,7 @@ impl Node {
             &format!("address add {}/24 dev eth0", lan.ipv4()),
             &format!("address add {}/64 dev eth0 nodad", lan.ipv6()),
         ])?;
-        machine::add_routes(&netns, self.addresses, self.site.nodes)
+        machine::add_routes(&netns, self.addresses, self.site.routed_nodes())
     }
 
     /// Plugs or unplugs the cable of a guest's `eth0` or `eth1`.
