@@ -134,6 +134,7 @@ impl<B: Backend> Datapath<B> {
         // substitute address. The peers learn that address from the Lease.
         details.node_address = self.node.substitute();
         details.masquerades = self.config.masquerades;
+        details.bypasses_cilium = self.config.bypasses_cilium;
         details.translates_replies = self.health.translates_replies();
         Some((report, details))
     }

@@ -56,6 +56,21 @@ impl ProxyState {
         service: &str,
         wants_client_address: bool,
     ) -> Verdict {
+        let verdict = self.verdict_beside_kube_proxy(owner, family, service, wants_client_address);
+        let details = self.details.as_ref();
+        if details.is_some_and(|details| details.family(family).bypasses_cilium) {
+            return verdict.beside_cilium();
+        }
+        verdict
+    }
+
+    fn verdict_beside_kube_proxy(
+        &self,
+        owner: &Owner,
+        family: Family,
+        service: &str,
+        wants_client_address: bool,
+    ) -> Verdict {
         // A proxy that steers nothing has one cause for all Services.
         let (interface, fallback) = match self.report.family(family) {
             FamilyReport::Unavailable(fallback) => return self.fallback(fallback, owner, family),

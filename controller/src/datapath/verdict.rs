@@ -1,7 +1,7 @@
 //! The status, reason and message of the Datapath condition.
 
 use ferrolb_core::reason::Reason;
-use ferrolb_crds::datapath::{CONDITION, Cause, MASQUERADED_BY_DEFAULT, Step};
+use ferrolb_crds::datapath::{ANNOTATION, CONDITION, Cause, MASQUERADED_BY_DEFAULT, Step};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
 /// Where a Service's new connections go, ordered from best to worst. A Service reports the worst path of its VIPs.
@@ -82,6 +82,20 @@ impl Verdict {
         };
         let text = format!("{handler} handles new connections because {explanation}");
         Self::new(reason, reason, &text)
+    }
+
+    /// Rewords a verdict for a node where Cilium replaces kube-proxy.
+    pub(super) fn beside_cilium(mut self) -> Self {
+        if self.reason == Reason::Pinned {
+            let text = format!(
+                "Cilium handles new connections because the annotation {ANNOTATION} is kube-proxy, or masquerade, which datapath.cilium rules out"
+            );
+            return Self::new(self.reason, self.cause, &text);
+        }
+        if let Some(rest) = self.message.strip_prefix("kube-proxy ") {
+            self.message = format!("Cilium {rest}");
+        }
+        self
     }
 
     /// The verdict for the path that the proxy reports, which it calls a step.

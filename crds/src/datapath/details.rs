@@ -82,6 +82,9 @@ pub struct FamilyDetails {
     /// `services`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub masquerades: bool,
+    /// Whether Cilium takes kube-proxy's place, as the proxy's flag `--cilium` says.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub bypasses_cilium: bool,
     /// Whether the proxy has found that Cilium sends the replies of the node's pods through netfilter. The node's next
     /// proxy inherits it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -95,6 +95,7 @@ fn a_full_lease_fits_the_limit_on_annotations() {
         has_flow_tables: true,
         skips_checks: true,
         masquerades: true,
+        bypasses_cilium: false,
         translates_replies: false,
         retained: Some(
             (60_000..60_064)

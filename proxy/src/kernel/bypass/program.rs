@@ -33,8 +33,9 @@ use super::maps::{self, Maps, octets};
 use crate::rules::Phase;
 use crate::steering::{Permit, Protocol, dummy_address};
 
-/// How long after the proxy's last renewal it counts as away. A running proxy renews at every tick.
-pub(super) const AWAY_AFTER: Duration = Duration::from_secs(2);
+/// How long after the proxy's last renewal it counts as away. A running proxy renews at every tick, and a client
+/// repeats its SYN after a second, so even the first repetition finds a stopped proxy away.
+pub(super) const AWAY_AFTER: Duration = Duration::from_millis(900);
 
 /// How long after the proxy's last renewal new flows go to Cilium. The rules' permit for new flows lasts at least that
 /// long, so no flow reaches rules that would ignore it.

@@ -44,7 +44,7 @@ async fn steers_unmasqueraded_and_only_while_replies_are_translated() -> Result<
 
     let pin = |step| json!({"metadata": {"annotations": {"ferrolb.io/datapath": step}}});
     lab.patch_service(SERVICE, &pin("masquerade")).await?;
-    wait_condition(lab, "False Pinned").await?;
+    wait_condition(lab, "False Pinned Cilium handles new connections").await?;
 
     // Not even a pin may steer to a pod whose replies are lost.
     lab.patch_service(SERVICE, &pin("direct")).await?;
