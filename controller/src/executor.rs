@@ -7,7 +7,6 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ferrolb_core::allocator::{Call, Outcome, PoolPatch, ServicePatch, Stored};
-use ferrolb_core::k8s::condition::Condition;
 use ferrolb_core::k8s::object::{ResourceVersion, Uid};
 use ferrolb_core::k8s::service::ServiceKey;
 use ferrolb_core::net::address::claim_name;
@@ -25,7 +24,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 use tracing::debug;
 
-use crate::patch::{self, FIELD_MANAGER};
+use crate::patch::{self, FIELD_MANAGER, ServiceExtras};
 use crate::project::{self, Classes};
 
 /// A call that takes longer has an unknown outcome. The client's own timeout does not cover the response
@@ -55,16 +54,16 @@ impl Executor {
 
     /// Executes one call. If canceled, a write may or may not take effect, as after a timeout.
     pub async fn call(&self, call: Call) -> Outcome {
-        self.call_with(call, None).await
+        self.call_with(call, &ServiceExtras::default()).await
     }
 
-    /// Like [`Self::call`]. A Service patch also sets the condition that records a change of its addresses.
-    pub(crate) async fn call_with(&self, call: Call, renumbering: Option<Condition>) -> Outcome {
+    /// Like [`Self::call`]. A Service patch also writes `extras`.
+    pub(crate) async fn call_with(&self, call: Call, extras: &ServiceExtras) -> Outcome {
         let is_creation = matches!(call, Call::CreateClaim(_));
         let result = match call {
             // The duration grows with the number of Services, so the timeout applies per page.
-            Call::FindLeftovers => Ok(self.execute(call, None).await),
-            call => timeout(CALL_TIMEOUT, self.execute(call, renumbering)).await,
+            Call::FindLeftovers => Ok(self.execute(call, extras).await),
+            call => timeout(CALL_TIMEOUT, self.execute(call, extras)).await,
         };
         let error = match result {
             Ok(Ok(stored)) => return Outcome::Done(Box::new(stored)),
@@ -79,7 +78,7 @@ impl Executor {
         outcome(error, is_creation)
     }
 
-    async fn execute(&self, call: Call, renumbering: Option<Condition>) -> Result<Stored, Error> {
+    async fn execute(&self, call: Call, extras: &ServiceExtras) -> Result<Stored, Error> {
         match call {
             Call::CreateClaim(spec) => self.create_claim(&spec).await,
             Call::UpdateClaim {
@@ -95,7 +94,7 @@ impl Executor {
                 let read = self.claims().get_opt(&claim_name(address)).await?;
                 Ok(read.as_ref().map_or(Stored::Nothing, stored_claim))
             }
-            Call::PatchService(patch) => self.patch_service(&patch, renumbering.as_ref()).await,
+            Call::PatchService(patch) => self.patch_service(&patch, extras).await,
             // A Service with an invalid name cannot exist, and its URL could address another resource.
             Call::ReadService(key) if !key.is_possible() => Ok(Stored::Nothing),
             Call::ReadService(key) => {
@@ -171,12 +170,8 @@ impl Executor {
             .map_or(Stored::Nothing, stored_claim))
     }
 
-    async fn patch_service(
-        &self,
-        patch: &ServicePatch,
-        renumbering: Option<&Condition>,
-    ) -> Result<Stored, Error> {
-        let body = patch::service_with(patch, renumbering);
+    async fn patch_service(&self, patch: &ServicePatch, extras: &ServiceExtras) -> Result<Stored, Error> {
+        let body = patch::service_with(patch, extras);
         let services = self.services(&patch.key);
         let stored = services
             .patch_status(patch.key.name(), &params(), &Patch::<Value>::Strategic(body))

@@ -10,8 +10,8 @@ use ferrolb_core::k8s::condition::Condition;
 use ferrolb_core::k8s::object::ResourceVersion;
 use ferrolb_core::resources::claim::ClaimSpec;
 use ferrolb_crds::annotation::{
-    ADDRESS_ASSIGNED, ADDRESS_RECORD, ALLOCATED_FROM_POOL, POOL_LABEL, SERVICE_ANNOUNCED, SERVICE_RENUMBERED,
-    pool_label,
+    ADDRESS_ASSIGNED, ADDRESS_RECORD, ALLOCATED_FROM_POOL, IGNORED_IPS, POOL_LABEL, SERVICE_ANNOUNCED,
+    SERVICE_RENUMBERED, pool_label,
 };
 use ferrolb_crds::convert::claim;
 use ferrolb_crds::convert::condition::api_condition;
@@ -21,13 +21,22 @@ use ferrolb_crds::datapath;
 use ferrolb_crds::pool::AddressPoolStatus;
 use serde_json::{Map, Value, json};
 
-/// The strategic-merge patch of `services/status`: ingress replaced, foreign conditions kept.
-pub fn service(patch: &ServicePatch) -> Value {
-    service_with(patch, None)
+/// The parts of a Service patch that [`ServicePatch`] has no field for.
+#[derive(Debug, Default)]
+pub(crate) struct ServiceExtras {
+    /// The condition that records a change of the Service's addresses.
+    pub(crate) renumbering: Option<Condition>,
+    /// The value of [`IGNORED_IPS`]. `None` leaves it unchanged.
+    pub(crate) ignored_ips: Option<Box<str>>,
 }
 
-/// Like [`service`], and sets the condition that records a change of the Service's addresses.
-pub(crate) fn service_with(patch: &ServicePatch, renumbering: Option<&Condition>) -> Value {
+/// The strategic-merge patch of `services/status`: ingress replaced, foreign conditions kept.
+pub fn service(patch: &ServicePatch) -> Value {
+    service_with(patch, &ServiceExtras::default())
+}
+
+/// Like [`service`], and also writes `extras`.
+pub(crate) fn service_with(patch: &ServicePatch, extras: &ServiceExtras) -> Value {
     let ServicePatch {
         key: _,
         // The resource version already identifies the object.
@@ -54,11 +63,11 @@ pub(crate) fn service_with(patch: &ServicePatch, renumbering: Option<&Condition>
     }
     status.insert(
         "conditions".to_owned(),
-        conditions(condition.as_ref(), renumbering),
+        conditions(condition.as_ref(), extras.renumbering.as_ref()),
     );
     let mut metadata = Map::from_iter([
         ("resourceVersion".to_owned(), resource_version.as_str().into()),
-        ("annotations".to_owned(), annotations(patch)),
+        ("annotations".to_owned(), annotations(patch, extras)),
     ]);
     // Both directives preserve other finalizers.
     let finalizers = match finalizer {
@@ -93,17 +102,23 @@ fn conditions(assigned: Option<&Condition>, renumbering: Option<&Condition>) -> 
 
 /// The patch of a Service's annotations. A Service that loses its addresses keeps its address record, so that it can
 /// get them back. The record is removed only when FerroLB no longer handles the Service.
-fn annotations(patch: &ServicePatch) -> Value {
+fn annotations(patch: &ServicePatch, extras: &ServiceExtras) -> Value {
     let pool = patch.allocated_from.as_ref().map(ToString::to_string);
-    match (&patch.condition, patch.ingress.as_deref()) {
+    if patch.condition.is_none() {
         // FerroLB no longer handles the Service.
-        (None, _) => json!({ALLOCATED_FROM_POOL: pool, ADDRESS_RECORD: null}),
-        // The patch leaves the addresses as they are, or removes them all.
-        (Some(_), None | Some([])) => json!({ALLOCATED_FROM_POOL: pool}),
-        (Some(_), Some(addresses)) => {
-            json!({ALLOCATED_FROM_POOL: pool, ADDRESS_RECORD: address_record(&patch.key, addresses)})
-        }
+        return json!({ALLOCATED_FROM_POOL: pool, ADDRESS_RECORD: null, IGNORED_IPS: null});
     }
+    let mut annotations = Map::from_iter([(ALLOCATED_FROM_POOL.to_owned(), json!(pool))]);
+    if let Some(addresses) = &patch.ingress
+        && !addresses.is_empty()
+    {
+        let record = address_record(&patch.key, addresses);
+        annotations.insert(ADDRESS_RECORD.to_owned(), record.into());
+    }
+    if let Some(ignored) = &extras.ignored_ips {
+        annotations.insert(IGNORED_IPS.to_owned(), json!(ignored));
+    }
+    Value::Object(annotations)
 }
 
 /// The merge patch of a claim: all fields that the controller owns, with null for absent values.
@@ -214,6 +229,7 @@ mod tests {
             "metadata": {"resourceVersion": "41", "annotations": {
                 "ferrolb.io/allocated-from-pool": null,
                 "status.ferrolb.io/addresses": null,
+                "status.ferrolb.io/ignored-ips": null,
             }},
             "status": {
                 "loadBalancer": {"ingress": null},
@@ -234,7 +250,10 @@ mod tests {
             ingress: Some(vec![]),
             ..mk_patch()
         };
-        assert_eq!(annotations(&patch).get(ADDRESS_RECORD), None);
+        assert_eq!(
+            annotations(&patch, &ServiceExtras::default()).get(ADDRESS_RECORD),
+            None
+        );
     }
 
     #[test]

@@ -33,7 +33,6 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ferrolb_core::allocator::{Allocator, Call, CallId, Event, KubernetesEvent, Options, Outcome};
-use ferrolb_core::k8s::condition::Condition;
 use ferrolb_core::resources::request::Eligibility;
 use ferrolb_core::time::{Now, Time, Timestamp};
 use ferrolb_runtime::clock;
@@ -65,6 +64,7 @@ use crate::bgp::BgpChange;
 use crate::events::EventQueue;
 use crate::executor::Executor;
 use crate::metrics::{Metrics, ServiceSeries, call_name};
+use crate::patch::ServiceExtras;
 
 /// Maximum concurrent API calls: enough for throughput without crowding out other clients.
 pub(crate) const MAX_IN_FLIGHT: usize = 16;
@@ -391,9 +391,11 @@ impl Worker {
             let Some((id, call)) = leader.allocator.poll_call(now) else {
                 break;
             };
-            // A call that changes a Service's addresses also writes a condition that says why.
-            let renumbering = leader.allocator.renumbering(&call, now);
-            leader.start(id, call, renumbering, &self.executor, &self.metrics);
+            let extras = ServiceExtras {
+                renumbering: leader.allocator.renumbering(&call, now),
+                ignored_ips: self.cache.ignored_ips(&call),
+            };
+            leader.start(id, call, extras, &self.executor, &self.metrics);
         }
         if let Some(at) = leader.allocator.poll_timeout()
             && leader.calls.len() < MAX_IN_FLIGHT
@@ -497,7 +499,7 @@ impl Leader {
         &mut self,
         id: CallId,
         call: Call,
-        renumbering: Option<Condition>,
+        extras: ServiceExtras,
         executor: &Executor,
         metrics: &Metrics,
     ) {
@@ -507,7 +509,7 @@ impl Leader {
         self.in_flight.insert(id, name);
         self.calls.spawn(async move {
             let began = clock::boottime();
-            let outcome = executor.call_with(call, renumbering).await;
+            let outcome = executor.call_with(call, &extras).await;
             let took = clock::boottime().saturating_sub(began);
             metrics.called(name, &outcome, took.as_secs_f64());
             (id, outcome)

@@ -237,8 +237,13 @@ impl Allocator {
     pub fn apply_hinted_service(&mut self, service: Service, hints: ServiceHints) {
         let key = service.key.clone();
         let version = service.resource_version.clone();
+        let had_ignored_request = self.ipam.has_ignored_request(&key);
         self.apply_service(service);
         self.ipam.apply_hints(&key, &version, hints);
+        if had_ignored_request && !self.ipam.has_ignored_request(&key) {
+            // The driver must record the edit, or it would ignore a later edit back to the first value.
+            self.services.allow_another_record(&key);
+        }
     }
 
     /// Like [`Event::ClaimApplied`], for a claim that was recreated from a backup at `created`. It waits for its

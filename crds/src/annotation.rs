@@ -1,6 +1,6 @@
 //! The annotation keys, label keys and condition types that FerroLB uses.
 //!
-//! Services can also use MetalLB's keys, so that a cluster can migrate without editing them. FerroLB's key
+//! Services can also use MetalLB's and Cilium's keys, so that a cluster can migrate without editing them. FerroLB's key
 //! takes precedence.
 
 mod check;
@@ -22,6 +22,10 @@ pub const ALLOCATED_FROM_POOL: &str = "ferrolb.io/allocated-from-pool";
 ///
 /// The prefix differs because older releases warn about unknown `ferrolb.io/` keys.
 pub const ADDRESS_RECORD: &str = "status.ferrolb.io/addresses";
+
+/// Written on a Service: the value of Cilium's address annotation that is ignored until it is edited, because the
+/// Service had another address when the controller first saw it. Empty otherwise.
+pub const IGNORED_IPS: &str = "status.ferrolb.io/ignored-ips";
 
 /// The type of the Service condition that records the latest change of its addresses.
 pub const SERVICE_RENUMBERED: &str = "ferrolb.io/Renumbered";
@@ -72,7 +76,12 @@ pub const LOAD_BALANCER_IPS: AnnotationKeys = AnnotationKeys(&[
     "metallb.universe.tf/loadBalancerIPs",
 ]);
 
-/// The address keys of Cilium and kube-vip. They choose a Service's first address and never move it.
+/// Cilium's address keys. Cilium writes the second one for a Gateway's `spec.addresses`.
+pub(crate) const CILIUM_IPS: AnnotationKeys =
+    AnnotationKeys(&["lbipam.cilium.io/ips", "io.cilium/lb-ipam-ips"]);
+
+/// The address keys of Cilium and kube-vip. They choose a Service's first address. An edit moves the address only with
+/// Cilium's keys.
 pub const INITIAL_IPS: AnnotationKeys = AnnotationKeys(&[
     "lbipam.cilium.io/ips",
     "io.cilium/lb-ipam-ips",
@@ -91,6 +100,16 @@ pub const SHARING_KEY: AnnotationKeys = AnnotationKeys(&[
     "ferrolb.io/sharing-key",
     "metallb.io/allow-shared-ip",
     "metallb.universe.tf/allow-shared-ip",
+]);
+
+/// Cilium's sharing key, which applies to a Service without [`SHARING_KEY`].
+pub const CILIUM_SHARING_KEY: AnnotationKeys =
+    AnnotationKeys(&["lbipam.cilium.io/sharing-key", "io.cilium/lb-ipam-sharing-key"]);
+
+/// The other namespaces in which [`CILIUM_SHARING_KEY`] matches, separated by commas, or `*` for all.
+pub const CILIUM_SHARING_NAMESPACES: AnnotationKeys = AnnotationKeys(&[
+    "lbipam.cilium.io/sharing-cross-namespace",
+    "io.cilium/lb-ipam-sharing-cross-namespace",
 ]);
 
 /// The alternative keys of one annotation, in order of precedence.
@@ -120,6 +139,13 @@ impl AnnotationKeys {
             [] => "",
         }
     }
+}
+
+/// The annotation that sets a Service's sharing key, in any spelling, and its value.
+pub fn sharing_key(annotations: &BTreeMap<String, String>) -> Option<(&'static str, &str)> {
+    SHARING_KEY
+        .find(annotations)
+        .or_else(|| CILIUM_SHARING_KEY.find(annotations))
 }
 
 /// Whether a boolean annotation is present with any value other than "false".

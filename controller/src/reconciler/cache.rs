@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use ferrolb_core::allocator::{Allocator, Event};
+use ferrolb_core::allocator::{Allocator, Call, Event};
 use ferrolb_core::k8s::selector::Labels;
 use ferrolb_core::k8s::service::ServiceKey;
 use ferrolb_core::net::address::{claim_name, parse_claim_name};
@@ -89,6 +89,14 @@ impl Cache {
             }
             event => allocator.apply(event, now),
         }
+    }
+
+    /// The value of the annotation `ignored-ips` to write with a call, if that patches a watched Service.
+    pub(super) fn ignored_ips(&self, call: &Call) -> Option<Box<str>> {
+        let Call::PatchService(patch) = call else {
+            return None;
+        };
+        Some(self.service(&patch.key)?.ignored_ips.clone())
     }
 
     /// Whether every initial list is complete.

@@ -71,6 +71,8 @@ pub(crate) struct CachedService {
     /// Addresses that guide allocation: `spec.externalIPs`, which other Services must not get automatically, and
     /// the Service's former addresses, which an annotation records so that it can get them back.
     pub(super) hints: Option<Box<ServiceHints>>,
+    /// The value of Cilium's address annotation if it is ignored until it is edited, and otherwise empty.
+    pub(super) ignored_ips: Box<str>,
     /// The `Announced` condition, which exists only while an address is not announced.
     pub(super) announced: Option<Box<Condition>>,
     /// The conditions that are exported as metrics.
@@ -152,6 +154,7 @@ impl CachedService {
         let tcp = ports.filter(|port| port.protocol.as_deref().is_none_or(|name| name == "TCP"));
         let targets = tcp.filter_map(|port| Some((port.port, port.target_port.clone()?)));
         Self {
+            ignored_ips: service::ignored_ips(object, &known.service.status).into(),
             known,
             hints: (!hints.is_empty()).then(|| Box::new(hints)),
             announced: announced.cloned().map(Box::new),
@@ -288,6 +291,7 @@ impl From<Input> for Update {
     fn from(input: Input) -> Self {
         match input {
             Input::Service(change) => Self::Service(map(change, |known| CachedService {
+                ignored_ips: Box::default(),
                 known,
                 hints: None,
                 announced: None,

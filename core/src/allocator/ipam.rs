@@ -329,8 +329,18 @@ impl Ipam {
         }
         self.table
             .set_external_ips(key, &entry.hints().external_ips, &hints.external_ips);
+        let changes_namespaces = entry.hints().sharing_namespaces != hints.sharing_namespaces;
         entry.set_hints(hints);
         self.requeue(key);
+        if changes_namespaces {
+            self.requeue_joiners_of(key);
+        }
+    }
+
+    /// Whether the Service has an address annotation that is ignored until it is edited.
+    pub(super) fn has_ignored_request(&self, key: &ServiceKey) -> bool {
+        let entry = self.services.get(key);
+        entry.is_some_and(|entry| entry.hints().has_ignored_request)
     }
 
     /// Removes a Service. Its addresses stay in use as long as their claims exist.

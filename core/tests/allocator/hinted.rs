@@ -31,6 +31,7 @@ pub(crate) struct Cluster {
     pub(crate) records: BTreeMap<ServiceKey, Vec<IpAddr>>,
     pub(crate) renumbered: BTreeMap<ServiceKey, Condition>,
     external_ips: BTreeMap<ServiceKey, Vec<IpAddr>>,
+    sharing_namespaces: BTreeMap<ServiceKey, BTreeSet<String>>,
     control_plane_vips: Vec<IpAddr>,
     bgp_addresses: BTreeSet<IpAddr>,
     restored: Vec<(Uid, Timestamp)>,
@@ -63,6 +64,16 @@ impl Cluster {
         self.external_ips
             .insert(key(name), addresses.iter().copied().map(ip).collect());
         self.edit(name, |_| {});
+    }
+
+    /// Limits the other namespaces that a Service shares with. The Service need not exist yet.
+    pub(crate) fn set_sharing_namespaces(&mut self, key: &ServiceKey, namespaces: &[&str]) {
+        let namespaces = namespaces.iter().copied().map(str::to_owned).collect();
+        self.sharing_namespaces.insert(key.clone(), namespaces);
+        if self.api.services.contains_key(key) {
+            self.api.edit_service(key, |_| {});
+            self.run(SOON);
+        }
     }
 
     pub(crate) fn add_control_plane_vip(&mut self, address: &str) {
@@ -215,7 +226,10 @@ impl Cluster {
             Event::ServiceApplied(service) => {
                 let [external_ips, recorded] = [&self.external_ips, &self.records]
                     .map(|map| map.get(&service.key).cloned().unwrap_or_default());
-                let hints = ServiceHints::new(&service, external_ips, recorded);
+                let mut hints = ServiceHints::new(&service, external_ips, recorded);
+                if let Some(namespaces) = self.sharing_namespaces.get(&service.key) {
+                    hints = hints.with_sharing_namespaces(namespaces.clone());
+                }
                 self.allocator.apply_hinted_service(service, hints);
             }
             Event::ClaimApplied(claim) => match self.restored.iter().find(|(uid, _)| *uid == claim.uid) {

@@ -6,8 +6,8 @@ use ferrolb_core::reason::Reason;
 use ferrolb_core::util::quote::quote;
 
 use super::{
-    ADDRESS_POOL, ADVERTISED_EXTERNALLY, ALLOCATED_FROM_POOL, CHECK_PORTS, DRAIN, INITIAL_IPS,
-    LOAD_BALANCER_IPS, MOVE_TO, REBALANCE, SHARING_KEY, Warning,
+    ADDRESS_POOL, ADVERTISED_EXTERNALLY, ALLOCATED_FROM_POOL, CHECK_PORTS, CILIUM_SHARING_KEY, DRAIN,
+    INITIAL_IPS, LOAD_BALANCER_IPS, MOVE_TO, REBALANCE, SHARING_KEY, Warning,
 };
 use crate::{GROUP, datapath};
 
@@ -56,6 +56,7 @@ fn known_keys(kind: &str) -> Vec<(&'static str, &'static str)> {
             (INITIAL_IPS, LOAD_BALANCER_IPS.key()),
             (ADDRESS_POOL, ADDRESS_POOL.key()),
             (SHARING_KEY, SHARING_KEY.key()),
+            (CILIUM_SHARING_KEY, SHARING_KEY.key()),
         ]
         .into_iter()
         .flat_map(|(aliases, ours)| aliases.keys().iter().map(move |key| (*key, ours)))
@@ -141,8 +142,8 @@ mod tests {
             ("Service", "ferolb.io/adress_pool", "address-pool"),
             ("Service", "metallb.io/ip-address-pool", "address-pool"),
             ("Service", "ferrolb.io/allow-shared-ip", "sharing-key"),
-            ("Service", "lbipam.cilium.io/sharing-key", "sharing-key"),
-            ("Service", "io.cilium/lb-ipam-sharing-key", "sharing-key"),
+            ("Service", "lbipam.cilium.io/sharingkey", "sharing-key"),
+            ("Service", "cilium.io/lb-ipam-sharing-key", "sharing-key"),
             ("Node", "ferrolb.io/drian", "drain"),
             ("AddressPool", "ferrolb.io/re-balance", "rebalance"),
             ("AddressClaim", "ferrolb.io/moveTo", "move-to"),
@@ -170,6 +171,8 @@ mod tests {
             "metallb.universe.tf/ip-allocated-from-pool",
             "kube-vip.io/vipHost",
             "kube-vip.io/loadbalancerHostname",
+            crate::annotation::IGNORED_IPS,
+            "lbipam.cilium.io/sharing-cross-namespace",
             "service.cilium.io/global",
             "projectcalico.org/loadBalancerIPs",
             "io.example/address-pool",
@@ -183,7 +186,7 @@ mod tests {
             assert_eq!(messages("Service", &[key]), [""; 0]);
         }
         assert_eq!(
-            messages("Service", &["lbipam.cilium.io/sharing-key", SHARING_KEY.key()]),
+            messages("Service", &["lbipam.cilium.io/sharingkey", SHARING_KEY.key()]),
             [""; 0]
         );
     }

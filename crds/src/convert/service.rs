@@ -17,12 +17,12 @@ use k8s_openapi::api::core::v1::{self as api, LoadBalancerIngress, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectMeta};
 use serde_json::Value;
 
-pub use self::addresses::requested_addresses;
+pub use self::addresses::{ignored_ips, requested_addresses};
 pub(crate) use self::hints::external_ips;
 pub use self::hints::{address_record, hints};
 use super::condition;
 use super::time::timestamp;
-use crate::annotation::{ADDRESS_ASSIGNED, ADDRESS_POOL, ALLOCATED_FROM_POOL, AnnotationKeys, SHARING_KEY};
+use crate::annotation::{ADDRESS_ASSIGNED, ADDRESS_POOL, ALLOCATED_FROM_POOL, sharing_key};
 
 /// The controller's name in `managedFields`.
 pub const FIELD_MANAGER: &str = "ferrolb-controller";
@@ -93,16 +93,12 @@ impl Classes {
 
     fn request(&self, meta: &ObjectMeta, spec: &ServiceSpec, addresses: AddressRequest) -> ServiceRequest {
         let annotations = meta.annotations.as_ref();
-        let annotation = |keys: AnnotationKeys| {
-            annotations
-                .and_then(|annotations| keys.find(annotations))
-                .map(|(_, value)| value)
-        };
+        let pool = annotations.and_then(|annotations| ADDRESS_POOL.find(annotations));
         let traffic_policy = match spec.external_traffic_policy.as_deref() {
             Some("Local") => TrafficPolicy::Local,
             Some(_) | None => TrafficPolicy::Cluster,
         };
-        let sharing_key = annotation(SHARING_KEY);
+        let sharing_key = annotations.and_then(sharing_key).map(|(_, value)| value);
         ServiceRequest {
             eligibility: self.eligibility(meta, spec),
             cluster_ips: cluster_ips(spec),
@@ -118,7 +114,7 @@ impl Classes {
                 .next()
                 .and_then(|word| family(word)),
             addresses,
-            pool: annotation(ADDRESS_POOL).map(Into::into),
+            pool: pool.map(|(_, name)| name.into()),
             labels: meta.labels.clone().unwrap_or_default(),
             ports: spec.ports.iter().flatten().filter_map(service_port).collect(),
             traffic_policy,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ferrolb_core::k8s::service::TrafficPolicy;
 use ferrolb_core::resources::claim::Holder;
-use ferrolb_crds::annotation::SHARING_KEY;
+use ferrolb_crds::annotation::sharing_key;
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use kube::ResourceExt;
 
@@ -23,9 +23,7 @@ impl SharingSettings {
         let is_local = spec.external_traffic_policy.as_deref() == Some("Local");
         let port = |port: ServicePort| (port.protocol.unwrap_or_else(|| "TCP".to_owned()), port.port);
         Self {
-            key: SHARING_KEY
-                .find(service.annotations())
-                .map(|(_, key)| key.to_owned()),
+            key: sharing_key(service.annotations()).map(|(_, key)| key.to_owned()),
             ports: spec.ports.into_iter().flatten().map(port).collect(),
             local: is_local.then(|| spec.selector.unwrap_or_default()),
         }

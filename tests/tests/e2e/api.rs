@@ -7,6 +7,7 @@ mod backup;
 mod bgp;
 mod chart;
 mod checks;
+mod cilium_annotations;
 mod classes;
 mod control_plane;
 mod crash;

@@ -350,6 +350,7 @@ impl<'a> Decider<'a> {
         Some(Need::Join(Box::new(Join {
             terms: Arc::clone(&self.terms),
             namespace: self.service.key.namespace().into(),
+            sharing_namespaces: self.neighbors.sharing_namespaces(&self.service.key).cloned(),
             need,
             pools: order.first.clone(),
             then_open: order.then_open,

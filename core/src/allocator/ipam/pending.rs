@@ -41,6 +41,8 @@ pub(crate) struct Join {
     /// which the range queries rely on.
     pub(crate) terms: Arc<SharingSpec>,
     pub(crate) namespace: Arc<str>,
+    /// The other namespaces that the Service shares with. `None` allows all.
+    pub(crate) sharing_namespaces: Option<BTreeSet<String>>,
     pub(crate) need: FamilyNeed,
     /// The pools to search first: the requested pool, or else the *restricted* pools that admit the Service. A
     /// restricted pool admits only certain Services.
@@ -171,6 +173,7 @@ impl PendingServices {
                 ..SharingSpec::default()
             }),
             namespace: "".into(),
+            sharing_namespaces: None,
             need: FamilyNeed::One(Family::V4),
             pools: Vec::new(),
             then_open: false,

@@ -14,16 +14,16 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::decide::sharing::{Joiner, Neighbors};
+use super::decide::sharing::{Joiner, NamespaceRules, Neighbors};
 use super::table::address::{AddressState, Alias};
 use super::{Change, Ipam};
 use crate::k8s::service::ServiceKey;
 use crate::net::prefix::Prefix;
 use crate::resources::claim::Claim;
 use crate::resources::hints::ServiceHints;
+use crate::resources::pool::PoolName;
 use crate::resources::pool::layout::Layout;
 use crate::resources::pool::prefix::PrefixMode;
-use crate::resources::pool::{PoolName, Sharing};
 use crate::resources::request::{AddressRequest, Service};
 use crate::resources::sharing::SharingSpec;
 
@@ -228,11 +228,11 @@ impl Ipam {
             let key = &holder.service;
             // The holder moves if it still has the old address, and may share the successor with any holders there.
             let terms = SharingSpec::of_holder(&holder);
-            // These holders already share an address, so the pool's rule about namespaces is not applied again.
+            // These holders already share an address, so the rules about namespaces are not applied again.
             let joiner = Joiner {
                 key,
                 terms: &terms,
-                sharing: Sharing::CrossNamespace,
+                namespace_rules: NamespaceRules::Waived,
             };
             let admits = |state: &AddressState| state.admits(joiner, Neighbors(&self.services)).is_ok();
             if self.has_in_status(key, address) && self.table.get(successor).is_none_or(admits) {

@@ -190,6 +190,21 @@ impl Ipam {
         self.requeue_oldest(servable.cloned().collect());
     }
 
+    /// Requeues the pending Services that wait to share one of this Service's addresses.
+    pub(super) fn requeue_joiners_of(&mut self, holder: &ServiceKey) {
+        let addresses = self.table.addresses_of(holder);
+        let requesters: Vec<ServiceKey> = addresses
+            .flat_map(|address| self.pending.first(&Need::Address(address), NO_LIMIT))
+            .collect();
+        for key in &requesters {
+            self.requeue(key);
+        }
+        let entry = self.services.get(holder);
+        if let Some(sharing_key) = entry.and_then(|entry| entry.decision.terms.key.clone()) {
+            self.requeue_sharers(&sharing_key);
+        }
+    }
+
     /// Like [`Self::requeue_sharers`], after a change to a pool's free addresses. For example, a dual-stack Service
     /// can share an IPv4 address, but has been waiting for a free IPv6 address.
     fn requeue_dual_stack_sharers(&mut self, pool: &PoolName) {

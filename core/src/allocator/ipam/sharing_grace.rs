@@ -12,11 +12,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::decide::sharing::{Joiner, Neighbors};
+use super::decide::sharing::{Joiner, NamespaceRules, Neighbors};
 use super::service::{Decision, ServiceEntry};
 use super::{Change, Ipam};
 use crate::k8s::service::ServiceKey;
-use crate::resources::pool::Sharing;
 use crate::resources::sharing::SharingSpec;
 use crate::time::Time;
 use crate::util::small::SmallMap;
@@ -93,11 +92,12 @@ impl Ipam {
                 None => Arc::new(SharingSpec::of_holder(state.claim_entry_of(key)?)),
             };
             let fits = |terms: &SharingSpec| {
-                // The Service already uses the address, so a pool's rule against sharing across namespaces is waived.
-                let sharing = Sharing::CrossNamespace;
-                state
-                    .admits(Joiner { key, terms, sharing }, Neighbors(&self.services))
-                    .is_ok()
+                let joiner = Joiner {
+                    key,
+                    terms,
+                    namespace_rules: NamespaceRules::Waived,
+                };
+                state.admits(joiner, Neighbors(&self.services)).is_ok()
             };
             let current = SharingSpec::of_request(&entry.service.request);
             let edit_conflicts = current != *previous && !fits(&current);

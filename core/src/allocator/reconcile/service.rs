@@ -238,6 +238,13 @@ impl ServiceReconciler {
         }
     }
 
+    /// Allows one more patch that only updates the Service's records.
+    pub(crate) fn allow_another_record(&mut self, key: &ServiceKey) {
+        if let Some(progress) = self.progress.get_mut(key) {
+            progress.has_recorded = false;
+        }
+    }
+
     /// The reason code of a Service whose condition should be False.
     pub(crate) fn refusal_reason(
         &self,

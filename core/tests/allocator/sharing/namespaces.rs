@@ -1,6 +1,7 @@
-//! Tests cross-namespace sharing, both allowed by the pool and preexisting.
+//! Tests cross-namespace sharing, as allowed by the pool and the Services' own lists, and preexisting.
 
 use super::*;
+use crate::hinted::Cluster;
 
 #[test]
 fn cross_namespace_sharing_needs_permission_only_to_join() {
@@ -76,4 +77,66 @@ fn a_forged_status_cannot_join_another_namespace() {
     world.run(SOON);
     assert_eq!(holders(&world, "1.2.3.0"), ["s1"]);
     world.assert_steady();
+}
+
+/// A pool that allows sharing across namespaces, and `a/holder` on its first address.
+fn mk_cluster_with_holder(range: &str, holders_list: &[&str]) -> Cluster {
+    let mut pool = mk_pool("pool", &[range]);
+    pool.spec.sharing = Sharing::CrossNamespace;
+    let mut cluster = Cluster::with([pool]);
+    create_listing(
+        &mut cluster,
+        in_namespace(mk_sharer("holder", "k", 80), "a"),
+        holders_list,
+    );
+    cluster
+}
+
+fn create_listing(cluster: &mut Cluster, service: Service, namespaces: &[&str]) -> ServiceKey {
+    let key = service.key.clone();
+    cluster.set_sharing_namespaces(&key, namespaces);
+    cluster.create(service, &[]);
+    key
+}
+
+#[test]
+fn services_with_lists_share_only_if_each_lists_the_other() {
+    for (holders_list, namespace, list, expected) in [
+        (&[][..], "a", &[][..], "1.2.3.0"),
+        (&["b"], "a", &[], "1.2.3.0"),
+        (&["b"], "b", &["a"], "1.2.3.0"),
+        (&["b"], "b", &["c"], "1.2.3.1"),
+        (&["c"], "b", &["a"], "1.2.3.1"),
+    ] {
+        let mut cluster = mk_cluster_with_holder("1.2.3.0/30", holders_list);
+        let joiner = in_namespace(mk_sharer("joiner", "k", 81), namespace);
+        let joiner = create_listing(&mut cluster, joiner, list);
+        assert_eq!(
+            cluster.api.ingress_ips(&joiner),
+            [expected],
+            "{holders_list:?}, {namespace}, {list:?}"
+        );
+        cluster.assert_steady();
+    }
+}
+
+#[test]
+fn an_edit_of_the_holders_list_admits_a_pending_service_and_evicts_none() {
+    let holder = ServiceKey::new("a", "holder");
+    for request in ["", "1.2.3.0"] {
+        let mut cluster = mk_cluster_with_holder("1.2.3.0/32", &[]);
+        // The older Service does not list the holder's namespace, and must not block the other.
+        let mk_joiner = |name| requesting(in_namespace(mk_sharer(name, "k", 81), "b"), request);
+        let older = create_listing(&mut cluster, mk_joiner("older"), &[]);
+        let joiner = create_listing(&mut cluster, mk_joiner("joiner"), &["a"]);
+        assert_eq!(cluster.api.ingress_ips(&joiner), NOTHING, "{request}");
+
+        cluster.set_sharing_namespaces(&holder, &["b"]);
+        assert_eq!(cluster.api.ingress_ips(&joiner), ["1.2.3.0"], "{request}");
+        assert_eq!(cluster.api.ingress_ips(&older), NOTHING, "{request}");
+
+        cluster.set_sharing_namespaces(&holder, &[]);
+        cluster.assert_steady();
+        assert_eq!(cluster.api.ingress_ips(&joiner), ["1.2.3.0"], "{request}");
+    }
 }

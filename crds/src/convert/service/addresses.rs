@@ -1,11 +1,14 @@
 //! Combines `spec.loadBalancerIP` and the address annotations into one request.
 //!
-//! A Service may have been assigned its address by a release that ignored the annotations of Cilium
-//! and kube-vip. Those annotations therefore apply only where they cannot move an address: they make the *initial*
-//! request. The *primary* request comes from the field and from FerroLB's or MetalLB's annotation.
+//! The *primary* request comes from the field and from FerroLB's or MetalLB's annotation. Cilium's or kube-vip's
+//! annotation makes the *secondary* request.
 //!
-//! For example, a new Service with `kube-vip.io/loadbalancerIPs: 10.0.0.5` requests that address. If the Service
-//! already has 10.0.0.9, it keeps that one and gets a warning.
+//! Earlier releases ignored a secondary request that differed from a Service's address, and an upgrade must not move
+//! that address. The controller therefore records in [`IGNORED_IPS`] which value of Cilium's annotation it found in
+//! that state, if any. Every other value is an edit, and moves the address. kube-vip's annotation never does.
+//!
+//! For example, a Service has 10.0.0.9 and `lbipam.cilium.io/ips: 10.0.0.5` at the upgrade. It keeps its address and
+//! gets a warning. An edit to 10.0.0.6 moves it there, and from then on 10.0.0.5 is an ordinary request too.
 
 use std::net::IpAddr;
 
@@ -14,7 +17,7 @@ use ferrolb_core::util::quote::quote;
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt;
 
-use crate::annotation::{INITIAL_IPS, LOAD_BALANCER_IPS};
+use crate::annotation::{CILIUM_IPS, IGNORED_IPS, INITIAL_IPS, LOAD_BALANCER_IPS};
 
 /// Returns the effective request, and a warning if it disregards a Cilium or kube-vip annotation.
 pub fn requested_addresses(service: &Service, status: &ServiceStatus) -> (AddressRequest, Option<String>) {
@@ -28,11 +31,11 @@ pub fn requested_addresses(service: &Service, status: &ServiceStatus) -> (Addres
     let ignored = |explanation: String| format!("{key}: {} is ignored because {explanation}", quote(value));
     let our_key = LOAD_BALANCER_IPS.key();
 
-    let initial = AddressRequest::parse_with_key(None, Some((key, value)));
-    if initial == primary || initial == AddressRequest::Any {
+    let secondary = AddressRequest::parse_with_key(None, Some((key, value)));
+    if secondary == primary || secondary == AddressRequest::Any {
         return (primary, None);
     }
-    let requested = addresses(&initial);
+    let requested = addresses(&secondary);
     // In kube-vip, the address 0.0.0.0 asks for DHCP.
     if requested.iter().any(IpAddr::is_unspecified) {
         let explanation = format!("DHCP is not supported. To choose an address from a pool, use {our_key}");
@@ -48,7 +51,9 @@ pub fn requested_addresses(service: &Service, status: &ServiceStatus) -> (Addres
     }
 
     let assigned: Vec<IpAddr> = status.ingress.iter().filter_map(|entry| entry.address).collect();
-    let applies = if assigned.is_empty() {
+    let applies = if is_edited(service) {
+        true
+    } else if assigned.is_empty() {
         // An empty ingress list usually means a new Service. But if its condition says that an address is assigned,
         // another client has cleared the list. The Service still has its claim, and the request could move it.
         !status.says_assigned()
@@ -61,7 +66,30 @@ pub fn requested_addresses(service: &Service, status: &ServiceStatus) -> (Addres
         let explanation = format!("the Service already has an address. To change it, use {our_key}");
         return (primary, Some(ignored(explanation)));
     };
-    (if applies { initial } else { primary }, None)
+    (if applies { secondary } else { primary }, None)
+}
+
+/// The value that [`IGNORED_IPS`] should have.
+pub fn ignored_ips<'a>(service: &'a Service, status: &ServiceStatus) -> &'a str {
+    let Some((key, value)) = CILIUM_IPS.find(service.annotations()) else {
+        return "";
+    };
+    let (effective, _warning) = requested_addresses(service, status);
+    let is_in_effect = effective == AddressRequest::parse_with_key(None, Some((key, value)));
+    if is_in_effect || is_edited(service) {
+        ""
+    } else {
+        value
+    }
+}
+
+/// Whether the controller has seen the Service, and is not ignoring the current value of Cilium's annotation.
+fn is_edited(service: &Service) -> bool {
+    let Some((_, value)) = CILIUM_IPS.find(service.annotations()) else {
+        return false;
+    };
+    let ignored = service.annotations().get(IGNORED_IPS);
+    ignored.is_some_and(|ignored| ignored != value)
 }
 
 fn addresses(request: &AddressRequest) -> &[IpAddr] {
@@ -98,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn cilium_and_kube_vip_keys_never_move_an_address() {
+    fn cilium_and_kube_vip_keys_move_no_address_at_first_sight() {
         for (value, field, assigned, expected, cause) in [
             (V4, "", "", V4, None),
             (BOTH, "", BOTH, BOTH, None),
@@ -133,6 +161,43 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn only_an_edit_of_ciliums_key_moves_an_address() {
+        let status = ServiceStatus {
+            ingress: vec![Ingress::vip(V4.parse().expect("an address"))],
+            ..ServiceStatus::default()
+        };
+        let third = "192.0.2.3";
+        for (value, stored, expected, to_store) in [
+            (OTHER, None, "", OTHER),
+            (OTHER, Some(OTHER), "", OTHER),
+            (third, Some(OTHER), third, ""),
+            (V4, Some(OTHER), V4, ""),
+            ("", Some(OTHER), "", ""),
+            (V4, None, V4, ""),
+            (OTHER, Some(""), OTHER, ""),
+        ] {
+            for key in CILIUM_IPS.keys() {
+                let mut annotations = json!({*key: value});
+                if let Some(stored) = stored {
+                    annotations[IGNORED_IPS] = stored.into();
+                }
+                let service = service(&annotations, "");
+                assert_eq!(
+                    requested_addresses(&service, &status).0,
+                    request(expected),
+                    "{annotations}"
+                );
+                assert_eq!(ignored_ips(&service, &status), to_store, "{annotations}");
+            }
+        }
+        let kube_vip = service(
+            &json!({"kube-vip.io/loadbalancerIPs": OTHER, IGNORED_IPS: ""}),
+            "",
+        );
+        assert_eq!(requested_addresses(&kube_vip, &status).0, AddressRequest::Any);
     }
 
     #[test]

@@ -51,14 +51,14 @@ fn input_is_honored_or_causes_one_warning() -> Result<()> {
         }
 
         tenant
-            .change("cilium", annotated("lbipam.cilium.io/ips", "10.30.0.20"))
+            .change("kube-vip", annotated("kube-vip.io/loadbalancerIPs", "10.30.0.20"))
             .await?;
-        has_one_warning(&tenant, "Service", "cilium", "already has an address").await?;
+        has_one_warning(&tenant, "Service", "kube-vip", "already has an address").await?;
         tenant
             .service("next", annotated("io.cilium/lb-ipam-ips", "10.30.0.20"))
             .await?;
         tenant.wait_for_ingress("next", &["10.30.0.20"]).await?;
-        tenant.wait_for_ingress("cilium", &["10.30.0.13"]).await?;
+        tenant.wait_for_ingress("kube-vip", &["10.30.0.14"]).await?;
 
         // Events are written in order, so duplicates would exist by now.
         for (name, ..) in ignored {

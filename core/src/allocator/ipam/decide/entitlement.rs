@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::misplaced::reservation_pool;
-use super::sharing::{Joiner, Neighbors};
+use super::sharing::{Joiner, NamespaceRules, Neighbors};
 use crate::allocator::ipam::conflicts::ConflictedAddresses;
 use crate::allocator::ipam::pools::Pools;
 use crate::allocator::ipam::sharing_grace::PreviousTerms;
@@ -22,8 +22,8 @@ use crate::allocator::ipam::swaps::Swap;
 use crate::allocator::ipam::table::AddressTable;
 use crate::allocator::ipam::table::address::AddressState;
 use crate::k8s::service::ServiceKey;
+use crate::resources::pool::PoolName;
 use crate::resources::pool::allocation::Applicant;
-use crate::resources::pool::{PoolName, Sharing};
 use crate::resources::request::Service;
 use crate::resources::sharing::SharingSpec;
 use crate::util::small::SmallSet;
@@ -278,9 +278,8 @@ impl Finder<'_> {
         } else {
             return self.relation_as_joiner(address, state);
         };
-        // A pool can forbid sharing across namespaces, but that applies only to a Service that joins other holders.
-        // This Service already uses the address, or would be its only holder. Passing `CrossNamespace` skips that rule.
-        self.fits_holders(address, state, Sharing::CrossNamespace)
+        // This Service already uses the address, or would be its only holder.
+        self.fits_holders(address, state, NamespaceRules::Waived)
             .then_some(relation)
     }
 
@@ -300,18 +299,19 @@ impl Finder<'_> {
         };
         let pool = self.table.pool_of(address)?;
         let sharing = self.table.layout().pool_addresses(pool)?.sharing;
-        self.fits_holders(address, state, sharing).then_some(relation)
+        self.fits_holders(address, state, NamespaceRules::Enforced(sharing))
+            .then_some(relation)
     }
 
-    /// Whether the Service may hold the address along with its other holders, under the namespace rule `sharing`.
-    fn fits_holders(self, address: IpAddr, state: &AddressState, sharing: Sharing) -> bool {
+    /// Whether the Service may hold the address along with its other holders.
+    fn fits_holders(self, address: IpAddr, state: &AddressState, namespace_rules: NamespaceRules) -> bool {
         let joiner = Joiner {
             key: &self.service.key,
             terms: self
                 .previous_terms
                 .get(&address)
                 .map_or(self.terms, AsRef::as_ref),
-            sharing,
+            namespace_rules,
         };
         state.admits(joiner, self.neighbors).is_ok()
     }

@@ -194,6 +194,21 @@ pub(super) fn usage(
     if let Some(Objection::Holder { holder, clash }) = objection {
         return Obstacle::clash(holder, *clash);
     }
+    if let Some(Objection::UnlistedNamespace {
+        holder,
+        refusing,
+        namespace,
+    }) = objection
+    {
+        return Obstacle {
+            reason: Refused::SharingRefused,
+            cause: format!(
+                "is held by {holder}, and the annotation lbipam.cilium.io/sharing-cross-namespace of {refusing} \
+                 does not list namespace {namespace}"
+            ),
+            fix: "Add the namespace there, or request another address",
+        };
+    }
     if state.holders.is_empty() && state.is_in_use_elsewhere() {
         return Obstacle::in_use(
             "is used by a host outside the cluster".to_owned(),

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::sharing::{Joiner, Objection};
+use super::sharing::{Joiner, NamespaceRules, Objection};
 use super::{Decider, Denied, Granted, messages};
 use crate::allocator::ipam::pools::Rank;
 use crate::allocator::ipam::requirements::{FamilyNeed, Requirements};
@@ -241,13 +241,14 @@ impl<'a> Decider<'a> {
         self.table.first_shared(pool, family, requester, is_joinable)
     }
 
-    /// Checks whether the Service may share an address with its holders, under the pool's namespace rule.
+    /// Checks whether the Service may share an address with its holders, under the rules about namespaces.
     pub(super) fn may_join(&self, pool: &PoolName, state: &AddressState) -> Result<(), Objection> {
         let pool_addresses = self.table.layout().pool_addresses(pool);
+        let sharing = pool_addresses.map(|pool| pool.sharing).unwrap_or_default();
         let joiner = Joiner {
             key: &self.service.key,
             terms: &self.terms,
-            sharing: pool_addresses.map(|pool| pool.sharing).unwrap_or_default(),
+            namespace_rules: NamespaceRules::Enforced(sharing),
         };
         state.admits(joiner, self.neighbors)
     }

@@ -15,6 +15,8 @@
 //! are checked against A's and fail. A is checked against B's accepted terms, still port 443, and keeps the
 //! address.
 
+use std::collections::BTreeSet;
+
 use crate::allocator::ipam::service::ServiceEntry;
 use crate::allocator::ipam::table::address::AddressState;
 use crate::allocator::registry::Registry;
@@ -27,8 +29,16 @@ use crate::resources::sharing::{SharingConflict, SharingSpec};
 pub(crate) struct Joiner<'a> {
     pub(crate) key: &'a ServiceKey,
     pub(crate) terms: &'a SharingSpec,
-    /// Whether the Service may share across namespaces.
-    pub(crate) sharing: Sharing,
+    pub(crate) namespace_rules: NamespaceRules,
+}
+
+/// Whether the rules about sharing across namespaces apply. They keep new Services out, but evict no holder.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum NamespaceRules {
+    /// The pool must allow it, with this setting. So must each of the two Services that lists namespaces.
+    Enforced(Sharing),
+    /// The Service already uses the address.
+    Waived,
 }
 
 /// Why a Service cannot hold an address.
@@ -40,6 +50,13 @@ pub(crate) enum Objection {
     Holder {
         holder: ServiceKey,
         clash: SharingConflict,
+    },
+    /// A holder is in another namespace, and one of the two Services does not list the other's.
+    UnlistedNamespace {
+        holder: ServiceKey,
+        /// The holder or the joining Service, whichever lacks the entry.
+        refusing: ServiceKey,
+        namespace: String,
     },
 }
 
@@ -55,7 +72,31 @@ enum Neighbor {
     Leaving(Option<SharingSpec>),
 }
 
-impl Neighbors<'_> {
+impl<'a> Neighbors<'a> {
+    /// The other namespaces that a Service shares with. `None` allows all.
+    pub(crate) fn sharing_namespaces(self, key: &ServiceKey) -> Option<&'a BTreeSet<String>> {
+        self.0.get(key)?.hints().sharing_namespaces.as_ref()
+    }
+
+    /// Checks that each of two Services accepts the other's namespace.
+    pub(crate) fn check_namespaces(self, joiner: &ServiceKey, holder: &ServiceKey) -> Result<(), Objection> {
+        if joiner.namespace() == holder.namespace() {
+            return Ok(());
+        }
+        for (service, namespace) in [(joiner, holder.namespace()), (holder, joiner.namespace())] {
+            if let Some(listed) = self.sharing_namespaces(service)
+                && !listed.contains(namespace)
+            {
+                return Err(Objection::UnlistedNamespace {
+                    holder: holder.clone(),
+                    refusing: service.clone(),
+                    namespace: namespace.to_owned(),
+                });
+            }
+        }
+        Ok(())
+    }
+
     fn of(self, key: &ServiceKey) -> Neighbor {
         match self.0.get(key) {
             None => Neighbor::Leaving(None),
@@ -67,15 +108,24 @@ impl Neighbors<'_> {
 
 impl Joiner<'_> {
     /// Checks whether the joining Service may share an address with one holder that has these terms.
-    fn check(&self, holder: &ServiceKey, terms: &SharingSpec, sharing: Sharing) -> Result<(), Objection> {
+    fn check(
+        &self,
+        holder: &ServiceKey,
+        terms: &SharingSpec,
+        neighbors: Neighbors<'_>,
+    ) -> Result<(), Objection> {
         let objection = |clash| Objection::Holder {
             holder: holder.clone(),
             clash,
         };
         self.terms.may_share(terms).map_err(objection)?;
+        let NamespaceRules::Enforced(sharing) = self.namespace_rules else {
+            return Ok(());
+        };
         sharing
             .may_meet(self.key.namespace(), holder.namespace())
-            .map_err(objection)
+            .map_err(objection)?;
+        neighbors.check_namespaces(self.key, holder)
     }
 }
 
@@ -95,20 +145,17 @@ impl AddressState {
     }
 
     /// Checks whether a Service may hold the address.
-    pub(crate) fn admits(&self, joiner: Joiner<'_>, neighbors: Neighbors<'_>) -> Result<(), Objection> {
+    pub(crate) fn admits(&self, mut joiner: Joiner<'_>, neighbors: Neighbors<'_>) -> Result<(), Objection> {
         if self.is_reserved_for_others(joiner.key) {
             return Err(Objection::Reserved);
         }
         let is_holder = self.holders.contains_key(joiner.key);
         let record = self.claim_entry_of(joiner.key);
-        // The pool may forbid sharing across namespaces. That keeps new Services out, but evicts no holder.
-        let sharing = if is_holder || record.is_some() {
-            Sharing::CrossNamespace
-        } else {
-            joiner.sharing
-        };
+        if is_holder || record.is_some() {
+            joiner.namespace_rules = NamespaceRules::Waived;
+        }
         for (holder, terms) in self.holders.iter().filter(|(holder, _)| *holder != joiner.key) {
-            joiner.check(holder, terms, sharing)?;
+            joiner.check(holder, terms, neighbors)?;
         }
         // An intended holder passed the remaining checks when it was given the address.
         if is_holder {
@@ -121,13 +168,13 @@ impl AddressState {
             let recorded = SharingSpec::of_holder(other);
             match neighbors.of(&other.service) {
                 Neighbor::Undecided if is_as_recorded => {}
-                Neighbor::Undecided => joiner.check(&other.service, &recorded, sharing)?,
+                Neighbor::Undecided => joiner.check(&other.service, &recorded, neighbors)?,
                 // A Service that is leaving cannot push out one that the claim already lists.
                 Neighbor::Leaving(_) if record.is_some() => {}
                 Neighbor::Leaving(current) => {
-                    joiner.check(&other.service, &recorded, sharing)?;
+                    joiner.check(&other.service, &recorded, neighbors)?;
                     if let Some(current) = &current {
-                        joiner.check(&other.service, current, sharing)?;
+                        joiner.check(&other.service, current, neighbors)?;
                     }
                 }
             }

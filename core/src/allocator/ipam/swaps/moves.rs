@@ -11,6 +11,7 @@ use std::net::IpAddr;
 
 use crate::allocator::ipam::Ipam;
 use crate::allocator::ipam::decide::misplaced::reservation_pool;
+use crate::allocator::ipam::decide::sharing::Neighbors;
 use crate::allocator::ipam::pending::Need;
 use crate::allocator::ipam::requirements::{Requirements, displaces};
 use crate::allocator::ipam::service::ServiceEntry;
@@ -155,10 +156,15 @@ impl Ipam {
             .sharing
             .may_meet(namespace, other.namespace())
             .is_ok();
+        let services_allow_namespaces = Neighbors(&self.services)
+            .check_namespaces(&entry.service.key, other)
+            .is_ok();
         // The terms are a Service's sharing key, ports, traffic policy and pod selector.
         let has_compatible_terms =
             |theirs: &ServiceEntry| entry.decision.terms.may_share(&theirs.decision.terms).is_ok();
-        pool_allows_namespaces && self.services.get(other).is_some_and(has_compatible_terms)
+        pool_allows_namespaces
+            && services_allow_namespaces
+            && self.services.get(other).is_some_and(has_compatible_terms)
     }
 
     /// Whether anything besides its holders keeps a Service from an address.
