@@ -38,6 +38,9 @@ pub const EXCLUDED_PREFIXES: [&str; 12] = [
     "wg",
 ];
 
+/// Cilium's host and tunnel interfaces are excluded too. The length of [`EXCLUDED_PREFIXES`] is part of its released type.
+const CILIUM_PREFIX: &str = "cilium_";
+
 /// One pattern of an advertisement's `interfaces`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Pattern<'a> {
@@ -224,7 +227,7 @@ pub fn is_excluded(name: &str) -> bool {
 }
 
 fn has_excluded_prefix(name: &str) -> bool {
-    EXCLUDED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+    name.starts_with(CILIUM_PREFIX) || EXCLUDED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
 fn indexes(interfaces: &[&Interface], admits: impl Fn(&Interface) -> bool) -> SmallSet<IfIndex> {
@@ -426,6 +429,14 @@ mod tests {
                 indexes(expected),
                 "{vip} on {allowed:?}, at present {present:?}"
             );
+        }
+    }
+
+    #[test]
+    fn ciliums_interfaces_are_selected_only_by_name() {
+        for name in ["cilium_vxlan", "cilium_geneve"] {
+            assert!(!admits(&["*".to_owned()], name), "{name}");
+            assert!(admits(&["cilium_*".to_owned()], name), "{name}");
         }
     }
 
