@@ -17,6 +17,7 @@ mod checks;
 mod claim_annotations;
 mod classes;
 mod control_plane;
+mod exposure;
 mod k3s;
 mod list_wait;
 mod node_addresses;

@@ -57,6 +57,9 @@ pub const CHECK_PORTS: &str = "ferrolb.io/check-ports";
 /// Written on a claim: its Services that have turned [`CHECK_PORTS`] off, as `NAMESPACE/NAME[,NAMESPACE/NAME]`.
 pub const UNCHECKED_SERVICES: &str = "status.ferrolb.io/unchecked-services";
 
+/// Written on a claim while Cilium's annotations limit its Services to some nodes: their names, separated by commas.
+pub const EXPOSED_NODES: &str = "status.ferrolb.io/exposed-nodes";
+
 /// On a pool: keeps its addresses evenly spread over the nodes.
 pub const REBALANCE: &str = "ferrolb.io/rebalance";
 

@@ -1,14 +1,15 @@
-//! Annotates each claim with those settings of its Services that the address check needs.
+//! Annotates each claim with those settings of its Services that the speakers need.
 //!
 //! Speakers test each other's VIPs by connecting to them. Source ranges and session affinity, together called *source
-//! rules*, make the result depend on which node connects, and an annotation forbids the connections. Speakers cannot
-//! read Services, so they learn of these settings from the claim.
+//! rules*, make the result depend on which node connects, and an annotation forbids the connections. Cilium's
+//! annotations can limit a Service to some nodes. Speakers cannot read Services, so they learn of these settings from the claim.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ferrolb_core::k8s::selector::Selector;
 use ferrolb_core::time::Time;
-use ferrolb_crds::annotation::{HAS_SESSION_AFFINITY, HAS_SOURCE_RANGES, UNCHECKED_SERVICES};
+use ferrolb_crds::annotation::{EXPOSED_NODES, HAS_SESSION_AFFINITY, HAS_SOURCE_RANGES, UNCHECKED_SERVICES};
 use ferrolb_runtime::error::Reason;
 use ferrolb_runtime::lease::Term;
 use kube::api::Patch;
@@ -62,6 +63,11 @@ fn patches(cache: &Cache) -> Vec<(String, Value)> {
         .filter(|(_, cached)| !cached.checks_ports)
         .map(|(_, cached)| &cached.known.service.key)
         .collect();
+    let exposures: BTreeMap<_, _> = cache
+        .services
+        .iter()
+        .filter_map(|(_, cached)| Some((&cached.known.service.key, cached.exposure.as_deref()?)))
+        .collect();
     let mut patches = Vec::new();
     for (key, cached) in cache.claims.iter() {
         let Some(cached) = cached else { continue };
@@ -73,16 +79,24 @@ fn patches(cache: &Cache) -> Vec<(String, Value)> {
             .map(|holder| holder.service.to_string())
             .collect();
         let unchecked = (!unchecked.is_empty()).then(|| unchecked.join(","));
+        let selectors = holders
+            .clone()
+            .filter_map(|holder| exposures.get(&holder.service).copied());
+        let exposed = exposed_nodes(cache, &Vec::from_iter(selectors));
         let wanted = holders
             .filter_map(|holder| rules_by_service.get(&holder.service).copied())
             .fold(SourceRules::default(), SourceRules::union);
-        if wanted == cached.source_rules && unchecked == cached.unchecked_services {
+        if wanted == cached.source_rules
+            && unchecked == cached.unchecked_services
+            && exposed == cached.exposed_nodes
+        {
             continue;
         }
         let annotations = json!({
             HAS_SOURCE_RANGES: wanted.has_ranges.then_some("true"),
             HAS_SESSION_AFFINITY: wanted.has_affinity.then_some("true"),
             UNCHECKED_SERVICES: unchecked,
+            EXPOSED_NODES: exposed,
         });
         let version = cached.claim.resource_version.as_str();
         let patch = json!({"metadata": {"resourceVersion": version, "annotations": annotations}});
@@ -92,6 +106,20 @@ fn patches(cache: &Cache) -> Vec<(String, Value)> {
         }
     }
     patches
+}
+
+/// The value of [`EXPOSED_NODES`]: the nodes that match all selectors. Without any such node, no owner is better than another.
+fn exposed_nodes(cache: &Cache, selectors: &[&Selector]) -> Option<String> {
+    if selectors.is_empty() {
+        return None;
+    }
+    let names: Vec<&str> = cache
+        .nodes
+        .iter()
+        .filter(|(_, node)| selectors.iter().all(|selector| selector.matches(&node.labels)))
+        .map(|(key, _)| key.name.as_str())
+        .collect();
+    (!names.is_empty()).then(|| names.join(","))
 }
 
 async fn send(executor: Executor, term: Term, patches: Vec<(String, Value)>) {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ferrolb_core::k8s::node::NodeName;
-use ferrolb_core::k8s::selector::Labels;
+use ferrolb_core::k8s::selector::{Labels, Selector};
 use ferrolb_core::placement::cluster_state::Advertisement;
 use ferrolb_core::reason::Reason;
 use ferrolb_core::resources::claim::Claim;
@@ -14,7 +14,8 @@ use ferrolb_core::resources::pool::config::PoolConfig;
 use ferrolb_core::resources::pool::prefix::PrefixMode;
 use ferrolb_core::time::Timestamp;
 use ferrolb_crds::annotation::{
-    ADVERTISED_EXTERNALLY, SERVICE_ANNOUNCED, SERVICE_RENUMBERED, UNCHECKED_SERVICES, checks_ports, is_set,
+    ADVERTISED_EXTERNALLY, EXPOSED_NODES, SERVICE_ANNOUNCED, SERVICE_RENUMBERED, UNCHECKED_SERVICES,
+    checks_ports, is_set,
 };
 use ferrolb_crds::convert::node::{NodeRules, node_info};
 use ferrolb_crds::convert::{claim, service};
@@ -81,6 +82,8 @@ pub(crate) struct CachedService {
     pub(super) source_rules: SourceRules,
     /// Whether the address check may send SYNs to the Service.
     pub(super) checks_ports: bool,
+    /// Selects the nodes on which Cilium serves the Service, unless it does on all.
+    pub(super) exposure: Option<Box<Selector>>,
     /// Whether k3s added the cleanup finalizer.
     pub(super) has_k3s_finalizer: bool,
     /// The TCP ports whose `targetPort` differs from their `port`. The message about a closed port names its
@@ -140,6 +143,8 @@ pub(crate) struct CachedClaim {
     pub(super) source_rules: SourceRules,
     /// The annotation that lists the Services to which the address check sends no SYNs.
     pub(super) unchecked_services: Option<String>,
+    /// The annotation that lists the nodes on which Cilium serves the claim's Services.
+    pub(super) exposed_nodes: Option<String>,
     /// All conditions, including those of other writers, because a merge patch replaces the whole list.
     pub(super) conditions: Vec<Condition>,
 }
@@ -161,6 +166,7 @@ impl CachedService {
             exported: exported_conditions(object),
             source_rules: SourceRules::of_service(object),
             checks_ports: checks_ports(&object.metadata),
+            exposure: super::exposure::node_selector(object).map(Box::new),
             has_k3s_finalizer: k3s::has_k3s_finalizer(object),
             target_ports: targets
                 .filter(|(port, target)| *target != IntOrString::Int(*port))
@@ -265,6 +271,7 @@ impl CachedClaim {
             owner: owner.filter(is_valid).map(NodeName::from),
             source_rules: SourceRules::of_claim(&object.metadata),
             unchecked_services: object.annotations().get(UNCHECKED_SERVICES).cloned(),
+            exposed_nodes: object.annotations().get(EXPOSED_NODES).cloned(),
             conditions: conditions.unwrap_or_default(),
         })
     }
@@ -272,15 +279,13 @@ impl CachedClaim {
     /// The readable fields of a claim that failed to parse.
     pub(crate) fn unreadable(object: &Unreadable) -> Option<Self> {
         let conditions = object.raw.pointer("/status/conditions").cloned();
+        let annotation = |key| object.metadata.annotations.as_ref()?.get(key).cloned();
         Some(Self {
             claim: project::partial_claim(object)?,
             owner: None,
             source_rules: SourceRules::of_claim(&object.metadata),
-            unchecked_services: object
-                .metadata
-                .annotations
-                .as_ref()
-                .and_then(|all| all.get(UNCHECKED_SERVICES).cloned()),
+            unchecked_services: annotation(UNCHECKED_SERVICES),
+            exposed_nodes: annotation(EXPOSED_NODES),
             restored_at: None,
             conditions: serde_json::from_value(conditions.unwrap_or_default()).unwrap_or_default(),
         })
@@ -298,6 +303,7 @@ impl From<Input> for Update {
                 exported: Box::default(),
                 source_rules: SourceRules::default(),
                 checks_ports: true,
+                exposure: None,
                 has_k3s_finalizer: false,
                 target_ports: Box::default(),
             })),
@@ -324,6 +330,7 @@ impl From<Input> for Update {
                     owner: None,
                     source_rules: SourceRules::default(),
                     unchecked_services: None,
+                    exposed_nodes: None,
                     conditions: Vec::new(),
                 })
             })),

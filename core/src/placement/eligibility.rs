@@ -3,6 +3,9 @@
 //! A Node that has the exclude label or was drained of its VIPs is a last resort: it is eligible only if it has no
 //! substitute. A substitute needs a speaker, and a service proxy (such as kube-proxy) that is at least as healthy.
 //!
+//! So is a Node on which Cilium does not expose the Service. The Service's annotations say that, but they have no effect
+//! unless Cilium replaces kube-proxy.
+//!
 //! A VIP can be a Node's own address. Only that Node is then eligible, because its kernel answers for the address
 //! anyway. The claim can mark a VIP as such an address. If the Node loses a marked address, no Node is eligible,
 //! because DHCP may give it to another host.
@@ -19,6 +22,7 @@ use crate::k8s::node::NodeName;
 use crate::k8s::service::TrafficPolicy;
 use crate::placement::cluster_state::{ClaimInfo, ClusterState, EndpointState, Hosts, NodeInfo};
 use crate::reason::Withheld;
+use crate::resources::selection::node_name;
 
 /// The standard Kubernetes label that excludes a node from load balancers.
 pub const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
@@ -63,6 +67,10 @@ impl Eligibility<'_> {
         if !is_selected(info) {
             return Err(Withheld::NodeNotSelected);
         }
+        if !self.is_exposed_on(node) && !is_node_address && self.has_substitute(node, &is_selected, &is_live)
+        {
+            return Err(Withheld::NodeNotSelected);
+        }
         if !self
             .local_endpoints()
             .all(|hosts| can_forward(node, hosts, &is_live))
@@ -77,6 +85,17 @@ impl Eligibility<'_> {
     pub(crate) fn is_fresh(&self, node: &NodeName) -> bool {
         self.local_endpoints()
             .any(|hosts| hosts.get(node) == Some(&EndpointState::Fresh))
+    }
+
+    /// Whether the claim lists this node among the only ones that serve its Services, or lists none.
+    fn is_exposed_on(&self, node: &NodeName) -> bool {
+        let items = self
+            .claim
+            .holders
+            .iter()
+            .flat_map(|holder| &holder.advertisements);
+        let mut listed = items.filter_map(|item| node_name(item)).peekable();
+        listed.peek().is_none() || listed.any(|name| name == node.as_str())
     }
 
     /// Whether an in-service Node could serve the VIP in place of `own`.
@@ -104,6 +123,7 @@ impl Eligibility<'_> {
                 && !other.network_unavailable
                 && has_fit_speaker(node)
                 && is_selected(other)
+                && self.is_exposed_on(node)
                 && self.local_endpoints().all(can_serve)
         })
     }

@@ -18,6 +18,10 @@ pub const NAMESPACE_KEY: &str = "io.kubernetes.service.namespace";
 /// Marks a BGPAdvertisement in a holder's list. The name of a `layer2` entry cannot contain a colon.
 pub(crate) const BGP_PREFIX: &str = "bgp:";
 
+/// Marks a node in a holder's list. Only a speaker's copy of a claim lists nodes, because its released type and gossip
+/// format have no other room for them.
+const NODE_PREFIX: &str = "node:";
+
 /// The name and the `serviceSelectors` of each advertisement.
 pub type ServiceSelectors = Vec<(String, Vec<Selector>)>;
 
@@ -37,7 +41,22 @@ pub fn bgp_name(listed: &str) -> Option<&str> {
     listed.strip_prefix(BGP_PREFIX)
 }
 
+/// The item of a holder's list that names one of the only nodes that serve the address.
+pub fn node_item(node: &str) -> String {
+    format!("{NODE_PREFIX}{node}")
+}
+
+/// The node that an item of a holder's list names, if any.
+pub(crate) fn node_name(listed: &str) -> Option<&str> {
+    listed.strip_prefix(NODE_PREFIX)
+}
+
+/// Whether an item of a holder's list names a `layer2` entry.
+pub fn is_layer2(listed: &str) -> bool {
+    bgp_name(listed).is_none() && node_name(listed).is_none()
+}
+
 /// Whether a holder's list names a `layer2` entry.
 pub fn lists_layer2(listed: &[String]) -> bool {
-    listed.iter().any(|name| bgp_name(name).is_none())
+    listed.iter().any(|name| is_layer2(name))
 }

@@ -305,3 +305,20 @@ fn sums_weights_of_matching_preferences() {
     let preference = EligibilityRules::new(&cluster, |_| true).preference(vip(), &ALPHA.into());
     assert_eq!(preference.weight, 120);
 }
+
+#[test]
+fn a_node_that_does_not_expose_the_service_is_a_last_resort() {
+    for (exposed, expected) in [
+        (ALPHA, Ok(vec![1])),
+        ("beta", Err(Withheld::NodeNotSelected)),
+        ("dead", Ok(vec![1])),
+    ] {
+        let mut cluster = mk_cluster();
+        for name in ["beta", "dead"] {
+            cluster.nodes.insert(name.into(), NodeInfo::default());
+        }
+        let item = crate::resources::selection::node_item(exposed);
+        holders(&mut cluster)[0].advertisements.push(item);
+        assert_eq!(evaluate(&cluster), expected, "{exposed}");
+    }
+}

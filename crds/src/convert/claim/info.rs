@@ -7,11 +7,13 @@ use std::net::IpAddr;
 use ferrolb_core::k8s::node::NodeName;
 use ferrolb_core::placement::cluster_state::{ClaimInfo, HolderInfo};
 use ferrolb_core::resources::claim::Conflict;
+use ferrolb_core::resources::selection::node_item;
+use kube::ResourceExt;
 
 use super::address;
 use super::stored::{conflict, kind};
 use crate::address_claim::{AddressClaim, ClaimHolder, ClaimState};
-use crate::annotation::MOVE_TO;
+use crate::annotation::{EXPOSED_NODES, MOVE_TO};
 use crate::pool::ConflictDetection;
 
 /// A claim's address, and what the speakers need to elect its owner.
@@ -35,10 +37,17 @@ pub fn claim_info(claim: &AddressClaim) -> Option<(IpAddr, ClaimInfo)> {
     if !is_held && !is_conflicted {
         return None;
     }
+    let mut holders: Vec<HolderInfo> = claim.spec.holders.iter().map(holder_info).collect();
+    // The nodes apply to the whole address, so one holder's list carries them.
+    if let Some(first) = holders.first_mut()
+        && let Some(nodes) = claim.annotations().get(EXPOSED_NODES)
+    {
+        first.advertisements.extend(nodes.split(',').map(node_item));
+    }
     let info = ClaimInfo {
         version: version(claim),
         pool: claim.spec.pool.clone().unwrap_or_default(),
-        holders: claim.spec.holders.iter().map(holder_info).collect(),
+        holders,
         detects_conflicts: claim.spec.conflict_detection == Some(ConflictDetection::Probe),
         status_epoch: status_epoch(claim),
         status_owner: status
@@ -124,6 +133,16 @@ mod tests {
         };
         let address: IpAddr = "192.0.2.200".parse().expect("an address");
         assert_eq!(claim_info(&mk_claim("Held")), Some((address, expected)));
+    }
+
+    #[test]
+    fn lists_the_exposed_nodes() {
+        let mut claim = mk_claim("Held");
+        claim
+            .annotations_mut()
+            .insert(EXPOSED_NODES.to_owned(), "n1,n3".to_owned());
+        let (_, info) = claim_info(&claim).expect("it is held");
+        assert_eq!(info.holders[0].advertisements, ["lan", "node:n1", "node:n3"]);
     }
 
     #[test]

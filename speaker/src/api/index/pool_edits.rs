@@ -18,7 +18,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ferrolb_core::placement::cluster_state::{Advertisement, ClaimInfo, ClusterState};
-use ferrolb_core::resources::selection::{ServiceSelectors, bgp_name, lists_layer2};
+use ferrolb_core::resources::selection::{ServiceSelectors, is_layer2, lists_layer2};
 use ferrolb_crds::pool::AddressPoolSpec;
 
 /// The `layer2` entries of one version of a pool.
@@ -168,21 +168,21 @@ fn find_or_add(pool: &mut Vec<Advertisement>, mut entry: Advertisement) -> Strin
 }
 
 /// The `layer2` entries that a claim lists for its holders, which are the Services that share the VIP. The same
-/// field also names BGP advertisements, which are skipped.
+/// field also names BGP advertisements and nodes, which are skipped.
 fn listed_entries(claim: &ClaimInfo) -> impl Iterator<Item = &String> {
     let all = claim.holders.iter().flat_map(|holder| &holder.advertisements);
-    all.filter(|name| bgp_name(name).is_none())
+    all.filter(|name| is_layer2(name))
 }
 
 fn lists_entry(claim: &ClaimInfo, name: &str) -> bool {
     listed_entries(claim).any(|listed_name| listed_name == name)
 }
 
-/// Replaces the `layer2` entries of each holder that lists any. BGP advertisements stay.
+/// Replaces the `layer2` entries of each holder that lists any. Its other items stay.
 fn set_list(claim: &mut Arc<ClaimInfo>, names: &[String]) {
     let holders = Arc::make_mut(claim).holders.iter_mut();
     for holder in holders.filter(|holder| lists_layer2(&holder.advertisements)) {
-        holder.advertisements.retain(|name| bgp_name(name).is_some());
+        holder.advertisements.retain(|name| !is_layer2(name));
         holder.advertisements.extend_from_slice(names);
     }
 }

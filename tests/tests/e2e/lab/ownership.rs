@@ -13,6 +13,7 @@ use crate::suite::sized;
 mod claims;
 mod disturbances;
 mod exclude_label;
+mod exposure;
 mod failover;
 mod gain;
 mod grace;
