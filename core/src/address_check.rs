@@ -27,6 +27,7 @@
 //! | `evidence` | What the outcomes of one round show |
 //! | `case` | When the rounds of a check amount to a verdict |
 //! | `destinations` | Whether a VIP works through the node to which it should move |
+//! | `other_nodes` | Whether another node answers for a VIP too |
 //! | `report`, `failed_port` | One finding per VIP, from the verdicts of its checks |
 //! | `prober`, `rejection`, `stand_ins` | Sending and answering probes |
 //! | `silent_nodes` | Whether the pods of a silent node are reachable |
@@ -39,6 +40,7 @@ mod destinations;
 pub mod diagnosis;
 mod evidence;
 mod failed_port;
+mod other_nodes;
 mod pacing;
 mod ports;
 mod probe_set;
@@ -60,7 +62,7 @@ use self::prober::Prober;
 use self::rounds::Rounds;
 use self::silent_nodes::SilentNodes;
 use self::stand_ins::StandIns;
-use self::wire::{Check, PER_MESSAGE};
+use self::wire::{Check, PER_MESSAGE, Stage};
 pub(crate) use self::wire::{EXTENSION, Message};
 use crate::k8s::node::NodeName;
 use crate::net::interface::{IfIndex, MacAddress};
@@ -69,6 +71,7 @@ use crate::reason::Reason;
 use crate::time::Time;
 use crate::wire::Frame;
 use crate::wire::ethernet::EthernetFrame;
+use crate::wire::neighbor::Reply;
 use crate::wire::tcp::{SYN, Segment};
 
 /// The SYNs come from this port and those above it, which Linux does not use as ephemeral ports.
@@ -102,7 +105,7 @@ pub struct Finding {
     pub reason: Reason,
     /// The TCP port to which the reason applies.
     pub port: Option<u16>,
-    /// A node through which the same check has passed.
+    /// A node through which the same check has passed. For `OtherNode`, that is the node that answers too.
     pub passes_through: Option<NodeName>,
     /// The ports that fail because of their pods, in ascending order.
     pub ports: Vec<FailedPort>,
@@ -284,7 +287,14 @@ impl AddressCheck {
             && ownership.node_with_mac(frame.source).is_some()
         {
             self.rounds.handle_arrival(segment.destination);
+        } else if let Some(reply) = Reply::parse_payload(frame) {
+            self.rounds.handle_reply(reply);
         }
+    }
+
+    /// Records that the host in a [`WrongReply`] is a Node without a speaker.
+    pub(crate) fn handle_node_without_speaker(&mut self, vip: IpAddr) {
+        self.rounds.note_other_node(vip, None);
     }
 
     /// Answers a prober's ARP or NDP request, if this node was asked to stand in for the VIP's owner.
@@ -360,8 +370,11 @@ impl AddressCheck {
             self.next_round = now + ROUND;
             // During startup and while it resumes from a stall, this speaker does not know which VIPs it owns.
             if ownership.is_synced() && !ownership.is_resuming() {
-                self.wrong_replies = self.rounds.finish(ownership);
+                let rechecked = self.rechecked_by_peers();
+                self.wrong_replies = self.rounds.finish(&rechecked, ownership);
                 let requests = self.rounds.start(ownership);
+                let questions = self.rounds.ask_probers(&rechecked, ownership);
+                self.prober.resolutions.extend(questions);
                 self.send(now, requests, ownership);
                 self.silent_nodes.start_round(ownership);
                 let attempts = self.destinations.start_round(now, &self.rounds, ownership);
@@ -373,6 +386,13 @@ impl AddressCheck {
         }
         let outcomes = self.prober.advance(now, ownership);
         self.send(now, outcomes, ownership);
+    }
+
+    /// The VIPs that have failed to resolve to a peer. Its rechecks make other nodes answer for them as stand-ins.
+    fn rechecked_by_peers(&self) -> BTreeSet<IpAddr> {
+        let checks = self.peer_failures.values().flat_map(BTreeMap::keys);
+        let resolutions = checks.filter(|check| check.stage == Stage::Resolve);
+        resolutions.map(|check| check.vip).collect()
     }
 
     /// Queues the messages for peers, and handles those for this node at once.
@@ -425,7 +445,6 @@ impl AddressCheck {
 
 #[cfg(test)]
 mod tests {
-    use super::wire::Stage;
     use super::*;
     use crate::simulator::fixtures::mk_vip;
 

@@ -356,6 +356,12 @@ impl Speaker {
     pub fn handle_wrong_reply(&mut self, now: Time, reply: &WrongReply, is_node: bool) {
         // `reply.mac` is the host that answered in this node's place, if any did.
         let other = reply.mac.map(|mac| (mac, is_node));
+        if let Some((mac, true)) = other
+            && self.ownership.node_with_mac(mac).is_none()
+            && let Some(check) = &mut self.check
+        {
+            check.handle_node_without_speaker(reply.vip);
+        }
         self.ownership
             .handle_wrong_reply(now, reply.vip, &reply.prober, other);
     }

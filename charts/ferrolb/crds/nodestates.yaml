@@ -163,7 +163,7 @@ spec:
                     type: object
                   type: array
                 reason:
-                  description: "The reason code: Unanswered, NotForwarded, PartlyForwarded, PortClosed or CheckInconclusive."
+                  description: "The reason code: Unanswered, NotForwarded, PartlyForwarded, OtherNode, PortClosed or CheckInconclusive."
                   type: string
               required:
               - address

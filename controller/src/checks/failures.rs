@@ -13,7 +13,12 @@ use crate::bgp::{self, Report};
 use crate::untyped::items;
 
 /// The reasons that mean a failure of the node.
-const FAILURES: [Reason; 3] = [Reason::Unanswered, Reason::NotForwarded, Reason::PartlyForwarded];
+const FAILURES: [Reason; 4] = [
+    Reason::Unanswered,
+    Reason::NotForwarded,
+    Reason::PartlyForwarded,
+    Reason::OtherNode,
+];
 
 /// A NodeState with at least one failure.
 #[derive(Debug, PartialEq)]

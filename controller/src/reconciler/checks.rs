@@ -290,7 +290,8 @@ fn node_problem<'a>(
         address: failure.address,
         node: Some(node.into()),
         reason,
-        severity: if is_owner {
+        // The other node usually forwards too, so that only some connections break.
+        severity: if is_owner && reason != Reason::OtherNode {
             Severity::Error
         } else {
             Severity::Warning

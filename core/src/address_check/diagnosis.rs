@@ -20,8 +20,8 @@ pub const fn avoids_node(reason: Reason) -> bool {
 pub const fn is_current_failure(reason: Reason, is_owner: bool) -> bool {
     match reason {
         Reason::CheckInconclusive | Reason::PortClosed => false,
-        // This failure ends when the address leaves the node, but its NodeState is updated only later.
-        Reason::PartlyForwarded => is_owner,
+        // These failures end when the address leaves the node, but its NodeState is updated only later.
+        Reason::PartlyForwarded | Reason::OtherNode => is_owner,
         _ => true,
     }
 }
@@ -69,6 +69,13 @@ impl<'a> Diagnosis<'a> {
             Reason::PartlyForwarded => {
                 let other = self.passes_through.unwrap_or("another node");
                 format!("Some TCP connections to {target} fail through {node}, but none through {other}")
+            }
+            Reason::OtherNode => {
+                let protocol = resolution_protocol(address);
+                let other = self.passes_through.unwrap_or("a node without a speaker");
+                format!(
+                    "{protocol} requests for {address} are answered by {other}, although {node} owns the address"
+                )
             }
             _ => generic_symptom(address, self.port, node),
         }
@@ -118,6 +125,7 @@ mod tests {
             (Reason::Unanswered, true),
             (Reason::NotForwarded, true),
             (Reason::PartlyForwarded, false),
+            (Reason::OtherNode, false),
         ] {
             assert_eq!(avoids_node(reason), moves, "{reason}");
             assert_eq!(is_current_failure(reason, false), moves, "{reason}");
@@ -135,6 +143,7 @@ mod tests {
             ),
             (Reason::NotForwarded, "192.0.2.1 port 80 gets through n1"),
             (Reason::PartlyForwarded, "through n1, but none through n2"),
+            (Reason::OtherNode, "answered by n2, although n1 owns the address"),
         ] {
             let symptom = diagnosis(reason).symptom();
             assert!(symptom.ends_with(end), "{symptom}");

@@ -11,6 +11,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use pnet_packet::ip::IpNextHeaderProtocols;
+use pnet_packet::ipv4::Ipv4Packet;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -22,7 +24,7 @@ use crate::net::interface::{IfIndex, Interface, MacAddress};
 use crate::ownership::Ownership;
 use crate::time::Time;
 use crate::wire::Frame;
-use crate::wire::ethernet::EthernetFrame;
+use crate::wire::ethernet::{ETHER_TYPE_IPV4, EthernetFrame};
 use crate::wire::neighbor::{self, Reply};
 use crate::wire::tcp::{ACK, RST, SYN, Segment};
 
@@ -74,6 +76,8 @@ struct Run {
     on_rejection: Answer,
     /// The node through which an earlier probe of the same request goes to the same ports. This probe is its control.
     compared_with: Option<MacAddress>,
+    /// Whether the tested node has routed a SYN back to this node, the VIP's owner, instead of choosing a pod.
+    was_routed_back: bool,
 }
 
 impl Prober {
@@ -159,6 +163,7 @@ impl Prober {
             outcome,
             on_rejection: Answer::Unknown,
             compared_with,
+            was_routed_back: false,
         }
     }
 
@@ -226,6 +231,10 @@ impl Prober {
                 if let Some(reset) = run.handle_segment(frame.source, &segment, ownership) {
                     self.segments.extend(run.outgoing(&reset));
                 }
+            }
+        } else if let Some(wrapped) = segment_in_ipip(frame) {
+            for run in runs {
+                run.note_direct_return(|syn| is_copy_of(&wrapped, syn));
             }
         } else if let Some(rejected) = rejected_segment(frame) {
             for run in runs {
@@ -325,9 +334,34 @@ impl Run {
         }
     }
 
+    /// Gives up on a connection for which the tested node has chosen a pod on this node, and kept the SYN's source address
+    /// (direct server return). That source is this node's own address, so no reply will arrive over the LAN even if all is well.
+    fn note_direct_return(&mut self, is_connection: impl Fn(&Segment) -> bool) {
+        for (syn, answer) in self.syns.iter().zip(&mut self.outcome.answers) {
+            if *answer == Answer::Silent && is_connection(syn) {
+                *answer = Answer::Unknown;
+            }
+        }
+    }
+
+    /// Whether a segment comes straight from a pod of the VIP on this node, before its source is translated back.
+    fn is_from_local_pod(&self, from: MacAddress, segment: &Segment, ownership: &Ownership) -> bool {
+        let source = segment.source.ip();
+        if source == self.probe.address || ownership.node_with_mac(from).is_some() {
+            return false;
+        }
+        let Some(target) = ownership.pods().target(self.probe.address) else {
+            return false;
+        };
+        // The target lists only one pod per node.
+        let mut local = target.pods.iter().filter(|pod| pod.node == *ownership.node());
+        local.any(|pod| pod.address == source || pod.has_neighbors)
+    }
+
     /// Records a connection's first answer. Returns the reset to send if the segment is a SYN-ACK.
     ///
-    /// The segment is either a reply to one of this probe's SYNs, or that SYN itself, forwarded back to this node.
+    /// The segment is either a reply to one of this probe's SYNs, or that SYN itself, forwarded back to this node. If the
+    /// SYN came back in a form that the socket does not pass, such as Geneve, the local pod's reply shows that instead.
     ///
     /// A tested node whose service proxy has no rule for the VIP acts as a plain router, and passes the SYN to the VIP's
     /// owner. The owner may accept the connection, but the tested node has failed, so the answer must stay `Silent`.
@@ -339,6 +373,12 @@ impl Run {
         segment: &Segment,
         ownership: &Ownership,
     ) -> Option<Segment> {
+        if self.is_from_local_pod(from, segment, ownership) {
+            if !self.was_routed_back {
+                self.note_direct_return(|syn| acknowledges(segment, syn));
+            }
+            return None;
+        }
         let connections = self.syns.iter().zip(&mut self.outcome.answers);
         let mut unanswered = connections.filter(|(_, answer)| **answer == Answer::Silent);
         let (syn, answer) =
@@ -353,10 +393,10 @@ impl Run {
         if is_copy_of(segment, syn) {
             let was_routed_to_owner =
                 other_owner == Some(ownership.node()) && segment.destination == syn.destination;
-            if !was_routed_to_owner {
-                // The tested node chose a pod on this node, and kept the SYN's source address (direct server return).
-                // That source is this node's own address, so no reply will arrive over the LAN even if all is well.
-                *answer = Answer::Unknown;
+            if was_routed_to_owner {
+                self.was_routed_back = true;
+            } else {
+                self.note_direct_return(|syn| is_copy_of(segment, syn));
             }
             return None;
         }
@@ -388,9 +428,25 @@ impl Run {
 }
 
 fn is_answer_to(segment: &Segment, syn: &Segment) -> bool {
-    segment.source == syn.destination
-        && segment.destination == syn.source
-        && segment.acknowledgment == syn.sequence + 1
+    segment.source == syn.destination && acknowledges(segment, syn)
+}
+
+fn acknowledges(segment: &Segment, syn: &Segment) -> bool {
+    segment.destination == syn.source && segment.acknowledgment == syn.sequence + 1
+}
+
+/// The TCP segment in an IPv4 packet that is wrapped in another (RFC 2003). Linux may drop the inner packet for its local
+/// source address, so that no pod replies.
+fn segment_in_ipip(frame: &EthernetFrame<'_>) -> Option<Segment> {
+    let outer = Ipv4Packet::new(frame.payload)?;
+    if frame.ether_type != ETHER_TYPE_IPV4 || outer.get_next_level_protocol() != IpNextHeaderProtocols::Ipv4 {
+        return None;
+    }
+    let header_length = usize::from(outer.get_header_length()) * 4;
+    Segment::parse(&EthernetFrame {
+        payload: frame.payload.get(header_length..)?,
+        ..*frame
+    })
 }
 
 /// Whether a received segment is this node's own SYN, possibly with a translated destination.

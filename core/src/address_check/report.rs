@@ -5,13 +5,18 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::case::Case;
+use super::other_nodes::OtherNodes;
 use super::ports::Ports;
 use super::wire::{Stage, Subject};
 use super::{Finding, PortAnswer};
 use crate::reason::Reason;
 
 /// The most serious verdict of each VIP, with all its failed ports. Among equals, the resolution or the lowest port wins.
-pub(super) fn findings(cases: &BTreeMap<Subject, Case>, ports: &Ports) -> BTreeMap<IpAddr, Finding> {
+pub(super) fn findings(
+    cases: &BTreeMap<Subject, Case>,
+    ports: &Ports,
+    other_nodes: &OtherNodes,
+) -> BTreeMap<IpAddr, Finding> {
     let mut verdicts = BTreeMap::<IpAddr, Vec<Finding>>::new();
     for (subject, case) in cases {
         let Some(mut finding) = case.finding().cloned() else {
@@ -25,6 +30,9 @@ pub(super) fn findings(cases: &BTreeMap<Subject, Case>, ports: &Ports) -> BTreeM
             port.has_worked = ports.has_worked(*subject, case.backend());
         }
         verdicts.entry(subject.vip).or_default().push(finding);
+    }
+    for (vip, finding) in other_nodes.findings() {
+        verdicts.entry(vip).or_default().push(finding);
     }
     let mut findings = BTreeMap::new();
     for (vip, verdicts) in verdicts {
@@ -44,10 +52,11 @@ pub(super) fn findings(cases: &BTreeMap<Subject, Case>, ports: &Ports) -> BTreeM
 }
 
 /// A sort key whose criteria are in order of importance.
-fn severity(finding: &Finding) -> [bool; 5] {
+fn severity(finding: &Finding) -> [bool; 6] {
     [
         finding.disqualifies(),
         finding.reason == Reason::PartlyForwarded,
+        finding.reason == Reason::OtherNode,
         finding.reason != Reason::CheckInconclusive,
         finding.ports.iter().any(|port| port.has_worked),
         finding.passes_through.is_some(),

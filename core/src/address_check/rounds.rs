@@ -23,15 +23,18 @@ use std::ops::Bound::Unbounded;
 use super::batch::Batch;
 use super::case::{Case, Disposition};
 use super::evidence::{self, Evidence};
+use super::other_nodes::OtherNodes;
 use super::pacing::{self, ReviewBudget, Rotation};
 use super::ports::Ports;
 use super::probe_set::{Extent, Network, ProbeSet, RunnableCheck, connect_target};
 use super::wire::{Answer, Check, Message, Outcome, Stage, Subject};
 use super::{Finding, PortAnswer, WrongReply, report};
 use crate::k8s::node::NodeName;
-use crate::net::interface::MacAddress;
+use crate::net::interface::{IfIndex, MacAddress};
 use crate::ownership::Ownership;
 use crate::reason::Reason;
+use crate::wire::Frame;
+use crate::wire::neighbor::Reply;
 
 #[derive(Debug, Default)]
 pub(super) struct Rounds {
@@ -39,6 +42,7 @@ pub(super) struct Rounds {
     /// The verdicts of `cases`, by VIP, as of the start of the round.
     findings: BTreeMap<IpAddr, Finding>,
     ports: Ports,
+    other_nodes: OtherNodes,
     /// The checks that run in the next round, without waiting for their turn.
     urgent: BTreeSet<Subject>,
     /// Cycles through the VIPs, a few per round, for their routine checks.
@@ -135,6 +139,18 @@ impl Rounds {
         self.batch.handle_outcomes(from, first, outcomes);
     }
 
+    pub(super) fn handle_reply(&mut self, reply: Reply) {
+        self.other_nodes.handle_reply(reply);
+    }
+
+    /// Records that another node has answered a VIP's resolution, and repeats that in the next round if it is the first time.
+    pub(super) fn note_other_node(&mut self, vip: IpAddr, node: Option<NodeName>) {
+        self.other_nodes.note(vip, node);
+        if self.other_nodes.needs_confirmation(vip) {
+            self.urgent.insert(Subject::stage(vip, Stage::Resolve));
+        }
+    }
+
     /// Discards the current round without judging it.
     pub(super) fn cancel(&mut self) {
         self.running.clear();
@@ -156,7 +172,7 @@ impl Rounds {
         self.batch.start(self.running.values().flat_map(ProbeSet::tasks));
         self.batch
             .start_own_connections(self.running.values().flat_map(ProbeSet::own_connections));
-        self.findings = report::findings(&self.cases, &self.ports);
+        self.findings = report::findings(&self.cases, &self.ports, &self.other_nodes);
 
         // Only a VIP's owner normally answers ARP or NDP for it. To probe the VIP through a non-owner, that node must
         // be asked to answer, as a *stand-in*. These requests go first, so that they arrive before the probes.
@@ -165,6 +181,24 @@ impl Rounds {
             requests.append(&mut probes.stand_in_requests);
         }
         self.batch.append_requests(&mut requests);
+        requests
+    }
+
+    /// Returns a request to the prober of each routine resolution, which cannot notice that its own node answers.
+    /// `rechecked` has the VIPs for which it may answer as a stand-in.
+    pub(super) fn ask_probers(
+        &mut self,
+        rechecked: &BTreeSet<IpAddr>,
+        ownership: &Ownership,
+    ) -> Vec<(IfIndex, Frame)> {
+        self.other_nodes.start_round();
+        let mut requests = Vec::new();
+        for (check, probes) in &self.running {
+            let is_routine = check.stage == Stage::Resolve && !self.cases.contains_key(check);
+            if is_routine && !rechecked.contains(&check.vip) {
+                requests.extend(self.other_nodes.ask(check.vip, &probes.test.prober, ownership));
+            }
+        }
         requests
     }
 
@@ -324,7 +358,8 @@ impl Rounds {
     }
 
     /// Judges the current round. Returns the VIPs that did not resolve, or for which another host answered.
-    pub(super) fn finish(&mut self, ownership: &Ownership) -> Vec<WrongReply> {
+    /// `rechecked` has the VIPs for which other nodes may answer as stand-ins.
+    pub(super) fn finish(&mut self, rechecked: &BTreeSet<IpAddr>, ownership: &Ownership) -> Vec<WrongReply> {
         // A failure normally takes eight rounds to confirm. A network is *filtered* if one of its VIPs is already known
         // not to resolve. There, one round suffices for each further VIP that does not resolve.
         let filtered = self.filtered_networks(ownership);
@@ -349,6 +384,16 @@ impl Rounds {
                 check.stage == Stage::Resolve && self.cases.get(&check).is_some_and(Case::disqualifies)
             };
             let other_host = self.other_host(&probes);
+            if check.stage == Stage::Resolve {
+                match other_host {
+                    Some(mac) if !rechecked.contains(&check.vip) => {
+                        if let Some(node) = ownership.node_with_mac(mac) {
+                            self.note_other_node(check.vip, Some(node.clone()));
+                        }
+                    }
+                    _ => self.other_nodes.forget(check.vip),
+                }
+            }
             if is_unanswered || other_host.is_some() {
                 wrong_replies.push(WrongReply {
                     vip: check.vip,
@@ -434,13 +479,17 @@ impl Rounds {
         }
     }
 
-    /// A host other than this node that answered the test's ARP or NDP request.
+    /// A host other than this node that answered the test's ARP or NDP request, or this node's request to the prober.
     fn other_host(&self, probes: &ProbeSet) -> Option<MacAddress> {
         if probes.comparison.is_some() {
             // The comparison asks a second node to answer, so another reply is no conflict.
             return None;
         }
-        self.batch.outcome(&probes.test)?.other
+        if !probes.test.probe.is_resolution() {
+            return None;
+        }
+        let seen_by_prober = self.batch.outcome(&probes.test).and_then(|outcome| outcome.other);
+        seen_by_prober.or_else(|| self.other_nodes.answering_prober(probes.test.probe.address))
     }
 
     /// Closes the cases that no longer matter. A case that keeps its VIP away from this node stays while the VIP
@@ -449,6 +498,8 @@ impl Rounds {
         self.urgent.retain(|check| {
             self.cases.contains_key(check) || ownership.plan().announcements.contains_key(&check.vip)
         });
+        self.other_nodes
+            .retain(|vip| ownership.plan().announcements.contains_key(vip));
         self.ports
             .prune(|vip| ownership.cluster_state().claims.contains_key(&vip));
         self.cases.retain(|check, case| {
@@ -542,7 +593,7 @@ mod tests {
                 .cases
                 .insert(check(0, Stage::Connect), decided(Reason::PortClosed));
             assert_eq!(
-                report::findings(&rounds.cases, &rounds.ports)[&mk_vip(0)].reason,
+                report::findings(&rounds.cases, &rounds.ports, &rounds.other_nodes)[&mk_vip(0)].reason,
                 expected
             );
         }

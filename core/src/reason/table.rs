@@ -88,7 +88,7 @@ reasons! {
             "Restore the pool, add an entry, or label the Service to match the serviceSelectors. For BGP, create a BGPPeer and a BGPAdvertisement. If another program advertises the pool, annotate it with ferrolb.io/advertised-externally=true.";
         NoBGPSession: Error, "The node has no established session that carries the address's IP family.",
             "Check the BGPPeers and BGPAdvertisements. `kubectl describe nodestates` shows the last error of each session.";
-        NodeNotSelected: Error, "The pool's nodeSelectors do not match the node.",
+        NodeNotSelected: Error, "The pool's nodeSelectors, or the Service's service.cilium.io/node or node-selector, do not match the node.",
             "Correct them, or label a node.";
         InvalidSelector: Error, "One of the pool's selectors is invalid.", "Correct it.";
         NoInterface: Error, "No working interface matches the pool's interfaces, or has the address's subnet or a default route.",
@@ -167,7 +167,8 @@ reasons! {
             "See lastError in the NodeState's bgp list.";
         Unanswered: Warning, "The node's ARP or NDP replies for the address do not arrive, but another node's do. The address stays away from it.",
             "Look for a filter on the node's link: Wi-Fi, a hypervisor's IP filter, ARP inspection or MLD snooping.";
-        OtherNode: Warning, "Another node's kernel replied.", "Enable strictARP.";
+        OtherNode: Warning, "Another node answers ARP or NDP for the address too, so clients alternate between the nodes.",
+            "Remove the address from any CiliumL2AnnouncementPolicy or other load balancer. Enable strictARP if kube-proxy runs in IPVS mode.";
     }
 
     "Datapath":
@@ -211,8 +212,8 @@ reasons! {
             "Give the nodes an address in the VIP's subnet on that interface, or remove it from the pool's interfaces.";
         NoNodeAddress: Warning, "The owner or a pod's node has no InternalIP of that family on Ethernet.",
             "Set the kubelet's --node-ip to one static address of each family. If the IPv6 prefix can change, use a unique local address.";
-        EbpfDatapath: Warning, "Cilium or Calico takes packets before nftables.",
-            "Leave Services to kube-proxy, or disable the datapath.";
+        EbpfDatapath: Warning, "Cilium or Calico takes packets before nftables, or sends replies past it.",
+            "With Cilium, see the Cilium section of the datapath manual for the modes that can be steered. With Calico, disable the datapath.";
         RulesRejected: Warning, "The kernel is older than 5.9, lacks a module or runs in unprivileged LXC.",
             "See rules_rejected in the log of that node's proxy.";
         ReportTruncated: Warning, "The owner's Lease is full, at about 150 stepped-down Services or 2,000 other fallbacks.";
@@ -352,7 +353,7 @@ reasons! {
         GossipSecretMissing: Error, "The Secret or its entry key is absent.", "Restore it.";
         PodSecurity: Error, "Pod Security rejects the speakers.", "Label the namespace privileged.";
         ServiceLB: Error, "A k3s server enables ServiceLB. It is only a warning if ServiceLB is off, but has left DaemonSets or finalizers.", "Restart every k3s server with --disable servicelb, or with the file from docs/k3s.md.";
-        OtherLoadBalancer: Error, "Another load balancer serves Services without a class.",
+        OtherLoadBalancer: Error, "Another load balancer serves Services without a class, or Cilium also announces FerroLB's addresses.",
             "Stop it. To run both, give it a loadBalancerClass of its own.";
         OtherBGPSpeaker: Warning, "MetalLB, Calico or Cilium uses the same router.",
             "Remove that peer, or set spec.sourceAddress.";
@@ -434,13 +435,13 @@ reasons! {
         SecretNeeded: Warning, "The BGP passwords must be copied to FerroLB's Secret.";
         SessionsRestart: Warning, "The cut-over interrupts the BGP sessions.",
             "Do not apply the BGPPeers while MetalLB's speakers run. Stop MetalLB's controller and use --cut-over, which prints the remaining steps.";
-        ControllerRunning: Error, "MetalLB's controller still runs.";
-        ControllerNotFound: Warning, "MetalLB's controller is assumed to be stopped.";
+        ControllerRunning: Error, "MetalLB's controller or Cilium's operator still runs.";
+        ControllerNotFound: Warning, "MetalLB's controller or Cilium's operator is assumed to be stopped.";
         SpeakersRunning: Error, "MetalLB's speakers still hold the BGP sessions.";
         SpeakersNotFound: Warning, "MetalLB's speakers are assumed to be stopped.";
         BothConnect: Error, "MetalLB and FerroLB both connect to the routers.";
-        NodeChanged: Warning, "An address left MetalLB's node.";
-        NodeNotKept: Warning, "Addresses could not be pinned to MetalLB's nodes.";
+        NodeChanged: Warning, "An address left the node on which MetalLB or Cilium announced it.";
+        NodeNotKept: Warning, "Addresses could not be pinned to MetalLB's or Cilium's nodes.";
     }
 
     // New rows go at the end, because the discriminants of released variants must not change.

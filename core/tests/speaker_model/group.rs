@@ -471,8 +471,14 @@ impl Group {
             }
             let bytes = frame.as_bytes();
             let frame = EthernetFrame::parse(bytes).expect("a frame");
-            let is_kernel_probe =
-                |it: &ArpPacket| it.operation == arp::Operation::Request && frame.destination.is_unicast();
+            let is_kernel_probe = |it: &ArpPacket| {
+                let cluster = self
+                    .views
+                    .get(&from)
+                    .map_or(&self.cluster, |(cluster, _)| cluster);
+                let is_for_vip = cluster.claims.contains_key(&it.target_ip.into());
+                it.operation == arp::Operation::Request && frame.destination.is_unicast() && !is_for_vip
+            };
             let Some(request) = ArpPacket::parse(frame.payload).ok().filter(is_kernel_probe) else {
                 self.check_frames.push((from, bytes.to_vec()));
                 continue;

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 pub struct AddressCheck {
     /// The address.
     pub address: String,
-    /// The reason code: Unanswered, NotForwarded, PartlyForwarded, PortClosed or CheckInconclusive.
+    /// The reason code: Unanswered, NotForwarded, PartlyForwarded, OtherNode, PortClosed or CheckInconclusive.
     pub reason: String,
     /// The TCP port of the Service that fails. Absent if the address did not resolve, or no peer could check it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -57,7 +57,7 @@ pub(crate) fn of_failure(
         .filter(|other| snapshot.nodes.contains_key(*other));
 
     let mut message = format!("{}.", diagnosis.symptom());
-    if reason == Reason::PartlyForwarded {
+    if matches!(reason, Reason::PartlyForwarded | Reason::OtherNode) {
         return Some(Finding::new(reason, object, message).with_fix(diagnosis.fix()));
     }
     if !avoids_node(reason) {
@@ -106,6 +106,11 @@ mod tests {
             ),
             ("n1", "PortClosed", ["Service default/web", "targetPort 8080"]),
             ("n2", "PortClosed", ["The ready pod on n2 refuses", "!kube-proxy"]),
+            (
+                "n1",
+                "OtherNode",
+                ["answered by n3", "CiliumL2AnnouncementPolicy"],
+            ),
             ("n1", "OfALaterRelease", ["Warning", "through n1"]),
         ] {
             let found = all(&checked(&[(node, reason, Some(80))]), None);

@@ -167,6 +167,30 @@ mod tests {
 
     #[tokio::test]
     #[ignore = "needs root; run by cargo xtask test"]
+    async fn a_syn_of_the_check_passes_also_in_ipip() {
+        unshare(CloneFlags::CLONE_NEWNET).expect("needs root");
+        let status = Command::new("ip").args(["link", "set", "lo", "up"]).status();
+        assert!(status.unwrap().success());
+        let check = CheckSocket::open(&SocketPool::open(1, false).unwrap()).unwrap();
+        let plain = imitated_syn();
+        let mut wrapped = [&plain[..34], &plain[14..]].concat();
+        wrapped[23] = 4; // IPIP
+        let mut of_client = wrapped.clone();
+        of_client[68] = 0xff; // the window
+        for frame in [&of_client[..], &wrapped, &plain] {
+            check.socket.send_on(LOOPBACK, frame).unwrap();
+        }
+        let mut received = Vec::new();
+        check
+            .socket
+            .receive_batch(MAX_FRAMES, OnFailure::Stop, &mut [0; BUFFER], |_, frame| {
+                received.push(frame.to_vec());
+            });
+        assert_eq!(received, [wrapped, plain.to_vec()]);
+    }
+
+    #[tokio::test]
+    #[ignore = "needs root; run by cargo xtask test"]
     async fn dropped_or_unread_frames_are_an_overflow() {
         unshare(CloneFlags::CLONE_NEWNET).expect("needs root");
         let status = Command::new("ip").args(["link", "set", "lo", "up"]).status();

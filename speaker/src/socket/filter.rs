@@ -56,6 +56,7 @@ const ICMPV6_TYPE: u32 = 54;
 const ARP_REQUEST: u32 = 1;
 const ARP_REPLY: u32 = 2;
 const PROTOCOL_ICMP: u32 = 1;
+const PROTOCOL_IPIP: u32 = 4;
 const PROTOCOL_TCP: u32 = 6;
 const PROTOCOL_UDP: u32 = 17;
 const PROTOCOL_ICMPV6: u32 = 58;
@@ -164,7 +165,7 @@ pub(super) fn router_advertisements() -> Vec<SockFilter> {
 /// - ARP replies and neighbor advertisements to this host;
 /// - TCP segments to this host that answer a SYN of the check, which has a source port of at least
 ///   [`FIRST_PORT`] and `tag` in the upper half of its sequence number;
-/// - the SYNs of any speaker's check, and ICMP errors that quote one;
+/// - the SYNs of any speaker's check, also wrapped in IPIP, and ICMP errors that quote one;
 /// - the broadcasts of DHCP clients.
 ///
 /// A client can imitate those SYNs and fill the socket, so `CheckSocket` reports each overflow to the check.
@@ -186,17 +187,19 @@ pub(super) fn check_answers(tag: u16) -> Vec<SockFilter> {
         Instruction(JUMP_ANY_BIT, dhcp_length - 1, 0, 0xfff),
     ];
     let answers = [
-        Instruction(JUMP_EQUAL, 0, 27, 0), // PACKET_HOST
+        Instruction(JUMP_EQUAL, 0, 29, 0), // PACKET_HOST
         Instruction(LOAD_HALF, 0, 0, ETHER_TYPE),
         // ARP: accept a reply, and drop the rest.
         Instruction(JUMP_EQUAL, 0, 2, 0x0806),
         Instruction(LOAD_HALF, 0, 0, ARP_OPERATION),
-        Instruction(JUMP_EQUAL, 22, 23, ARP_REPLY),
-        // IPv4: continue at TCP, look for a quoted SYN in ICMP, or drop.
-        Instruction(JUMP_EQUAL, 0, 5, 0x0800),
+        Instruction(JUMP_EQUAL, 24, 25, ARP_REPLY),
+        // IPv4: continue at TCP, look for a SYN in IPIP or a quoted one in ICMP, or drop.
+        Instruction(JUMP_EQUAL, 0, 7, 0x0800),
         Instruction(SET_INDEX_TO_HEADER_LENGTH, 0, 0, IP_HEADER),
         Instruction(LOAD_BYTE, 0, 0, IPV4_PROTOCOL),
-        Instruction(JUMP_EQUAL, 10, 0, PROTOCOL_TCP),
+        Instruction(JUMP_EQUAL, 12, 0, PROTOCOL_TCP),
+        Instruction(SET_INDEX, 0, 0, 20 + 20), // the outer and inner IP headers
+        Instruction(JUMP_EQUAL, 14, 0, PROTOCOL_IPIP),
         Instruction(SET_INDEX, 0, 0, 20 + 8 + 20), // the IP, ICMP and quoted IP headers
         Instruction(JUMP_EQUAL, 12, 17, PROTOCOL_ICMP),
         // IPv6: the same, and accept a neighbor advertisement.

@@ -1,9 +1,9 @@
 //! Histories for the address check. The oracle enforces the time to a move, and that no report is false.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
-use ferrolb_core::address_check::{FailedPort, PortAnswer};
+use ferrolb_core::address_check::{FailedPort, Finding, PortAnswer};
 use ferrolb_core::membership::Detection;
 use ferrolb_core::reason::Reason;
 use ferrolb_core::wire::arp::{self, ArpPacket};
@@ -18,7 +18,8 @@ use super::script::{Kind, Obstacle, Script, TICK, VIPS};
 use super::workloads::{Change, Order};
 use super::world::World;
 use crate::group::Group;
-use crate::simulator::fixtures::{mk_claim, mk_interface};
+use crate::simulator::fixtures::{mk_claim, mk_interface, mk_vip};
+use crate::simulator::gossip::name;
 use crate::simulator::millis;
 
 /// One moment of a history.
@@ -251,6 +252,74 @@ fn a_failure_that_direct_server_return_keeps_from_passing_expires() {
 }
 
 #[test]
+fn an_encapsulated_syn_that_returns_to_the_prober_moves_nothing() {
+    for obstacle in [Obstacle::ReturnInGeneve, Obstacle::ReturnInIpip] {
+        let samples = play(2, &[], |script| {
+            (0..VIPS.len()).for_each(|service| script.fault(5_000, 0, Kind::Pinned(service), 150_000));
+            script.fault(TICK, 1, Kind::Obstacle(obstacle), 150_000);
+            change_all(script, 8_000, replace(Order::RollingUpdate, 1_000, QUICK));
+        });
+        expect(
+            samples.range(90..150),
+            VIPS.len(),
+            Some(Reason::CheckInconclusive),
+        );
+    }
+}
+
+/// Runs the check for some seconds, while the owner and the node `other` answer ARP. Returns the owner's finding.
+fn resolve_beside(group: &mut Group, vip: IpAddr, other: Option<usize>, seconds: u64) -> Option<Finding> {
+    let owner = group.owners(vip).next().unwrap();
+    for _ in 0..10 * seconds {
+        group.run(millis(100)).unwrap();
+        for (from, frame) in std::mem::take(&mut group.check_frames) {
+            let frame = EthernetFrame::parse(&frame).unwrap();
+            let request = ArpPacket::parse(frame.payload).unwrap();
+            // A node does not receive its own requests.
+            for node in other.into_iter().chain([owner]).filter(|node| *node != from) {
+                let mac = mk_interface(node).mac;
+                if frame.destination == mac || !frame.destination.is_unicast() {
+                    let reply = arp::reply(mac, request.target_ip, &request);
+                    group.speaker(from).unwrap().handle_check_answer(reply.as_bytes());
+                }
+            }
+        }
+    }
+    assert!(group.owners(vip).eq([owner]));
+    group
+        .speaker(owner)
+        .unwrap()
+        .check_findings()
+        .remove(&vip)
+        .cloned()
+}
+
+#[test]
+fn another_node_that_answers_is_reported_even_if_it_is_the_prober() {
+    let vip = mk_vip(0);
+    for nodes in [2, 3] {
+        let mut group = Group::new(nodes, &[Detection::AUTO], 1);
+        group.checking = (0..nodes).collect();
+        group.change_cluster(|cluster| cluster.claims = [(vip, mk_claim(vip))].into());
+        (0..nodes).for_each(|node| group.start(node));
+        group.run(millis(10_000)).unwrap();
+        let owner = group.owners(vip).next().unwrap();
+        for other in (0..nodes).filter(|node| *node != owner) {
+            let finding = resolve_beside(&mut group, vip, Some(other), 35).expect("a finding");
+            assert_eq!(finding.reason, Reason::OtherNode);
+            assert_eq!(finding.passes_through, Some(name(other)));
+            assert_eq!(resolve_beside(&mut group, vip, None, 35), None);
+        }
+        // Both nodes of a handover answer for a moment.
+        let other = (owner + 1) % nodes;
+        for _ in 0..40 {
+            assert_eq!(resolve_beside(&mut group, vip, Some(other), 1), None);
+            assert_eq!(resolve_beside(&mut group, vip, None, 3), None);
+        }
+    }
+}
+
+#[test]
 fn a_failure_expires_if_no_prober_is_left() {
     let samples = play(2, &[Gain, Unchecked, OwnerFailed], |script| {
         script.fault(10_000, 0, Kind::ProxyStuck, 60_000);
@@ -303,16 +372,23 @@ fn above_a_hundred_addresses_the_cycle_grows_instead_of_the_rate() {
         group.change_cluster(|cluster| cluster.claims = vips.map(|vip| (vip, mk_claim(vip))).collect());
         (0..2).for_each(|node| group.start(node));
         let mut requests = 0;
+        let mut to_probers = 0;
         for tick in 0..1_300 {
             group.run(millis(100)).unwrap();
             for (from, frame) in std::mem::take(&mut group.check_frames) {
-                let request = ArpPacket::parse(EthernetFrame::parse(&frame).unwrap().payload).unwrap();
+                let frame = EthernetFrame::parse(&frame).unwrap();
+                if frame.destination.is_unicast() {
+                    to_probers += u32::from(tick >= 100);
+                    continue;
+                }
+                let request = ArpPacket::parse(frame.payload).unwrap();
                 let reply = arp::reply(mk_interface(1 - from).mac, request.target_ip, &request);
                 group.speaker(from).unwrap().handle_check_answer(reply.as_bytes());
                 requests += u32::from(tick >= 100);
             }
         }
         assert_eq!(requests, expected, "in two minutes, with {addresses} addresses");
+        assert_eq!(to_probers, expected, "in two minutes, with {addresses} addresses");
     }
 }
 

@@ -50,6 +50,18 @@ const fn reply(syn: Segment, flag: u8) -> Segment {
     reply
 }
 
+fn is_request(frame: &EthernetFrame<'_>) -> bool {
+    matches!(NdpMessage::parse(frame.payload), Ok(NdpMessage::Solicitation(_)))
+        || ArpPacket::parse(frame.payload).is_ok_and(|packet| packet.operation == arp::Operation::Request)
+}
+
+/// Repeats a frame's IPv4 header as an outer one with the protocol IPIP.
+fn wrap_in_ipip(frame: &[u8]) -> Vec<u8> {
+    let mut wrapped = [&frame[..34], &frame[14..]].concat();
+    wrapped[23] = 4;
+    wrapped
+}
+
 /// Returns the number of SYNs.
 pub(super) fn deliver(world: &mut World<'_>) -> usize {
     let (mut lan, mut syns) = (Lan(world), 0);
@@ -62,6 +74,7 @@ pub(super) fn deliver(world: &mut World<'_>) -> usize {
                 lan.connect(from, via, syn);
             }
             (Some(reset), _) => assert_eq!(reset.flags, RST, "no handshake is completed"),
+            (None, Some(to)) if is_request(&frame) => lan.resolve(from, to, &bytes),
             (None, Some(to)) => lan.answer(from, to, &bytes),
             (None, None) => (0..lan.0.script.nodes).for_each(|to| lan.resolve(from, to, &bytes)),
         }
@@ -206,6 +219,19 @@ impl Lan<'_, '_> {
             Kind::OnlyLocalPods
         };
         (is_up && !is_busy && !self.has(via, obstacle) && (node == via || !lacks_routes)).then_some(())?;
+        if node == from && node != via {
+            let is_ipip = self.meets(node, Obstacle::ReturnInIpip);
+            if is_ipip && address.is_ipv4() {
+                self.answer(via, from, &wrap_in_ipip(&syn.frame(mac(via), mac(from))?));
+                return Some(());
+            }
+            if is_ipip || self.meets(node, Obstacle::ReturnInGeneve) {
+                let mut of_pod = reply(syn, SYN);
+                of_pod.source.set_ip(pod_address(&endpoint));
+                self.answer(via, from, &of_pod.frame(MacAddress([6; 6]), mac(from))?);
+                return Some(());
+            }
+        }
         let reply = match node == from && self.meets(node, Obstacle::DirectServerReturn) {
             true => syn,
             false => reply(

@@ -90,6 +90,10 @@ pub(super) enum Obstacle {
     OlderSpeaker,
     /// Its pods drop all SYNs of the check. Only in scripted histories.
     SilentPods,
+    /// Direct server return in which the check's socket sees only its pods' replies. Only in scripted histories.
+    ReturnInGeneve,
+    /// Direct server return in which it sees only the wrapped IPv4 SYNs. Only in scripted histories.
+    ReturnInIpip,
 }
 
 impl Obstacle {

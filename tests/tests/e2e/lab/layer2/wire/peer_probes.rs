@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use ferrolb_core::net::address::Family;
-use ferrolb_crds::AddressClaim;
+use ferrolb_crds::{AddressClaim, NodeState};
 use ferrolb_tests::lab::frames::FramePort;
 use ferrolb_tests::lab::netns::Netns;
 use ferrolb_tests::lab::network::LanHost;
-use ferrolb_tests::lab::{Lab, eventually};
+use ferrolb_tests::lab::{Lab, VIPS, eventually};
 use ferrolb_tests::logs;
 use kube::Api;
 use kube::api::ListParams;
+use serde_json::json;
 
 use super::{allocate_all, start};
 
@@ -98,6 +99,38 @@ async fn peer_probe_detects_a_silent_conflicting_host() -> Result<()> {
 
 mod full {
     use super::*;
+
+    /// The peer's kernel stands for Cilium's L2 announcements. With two nodes, that peer is always the prober.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_owner_reports_its_prober_if_that_answers_too() -> Result<()> {
+        let lab = Lab::builder()
+            .process_nodes(2)
+            .keep_nodes_ready()
+            .web(&["n1"])
+            .speakers(&[])
+            .start()
+            .await?;
+        for vip in VIPS {
+            eventually(TWO_ROUNDS, "the address is with its pod", async || {
+                let owner = lab.wait_served(vip).await?.node;
+                ensure!(owner == "n1", "it is on {owner}");
+                Ok(())
+            })
+            .await?;
+            lab.oracle()?.leave_alone(vip);
+        }
+        add(&lab.node("n2")?.netns()?, "eth0", &VIPS)?;
+        let states: Api<NodeState> = Api::all(lab.client());
+        eventually(TWO_ROUNDS, "n1 names n2 for both addresses", async || {
+            let state = json!(states.get("n1").await?);
+            let checks = state["checks"].as_array().into_iter().flatten();
+            let naming =
+                checks.filter(|check| check["reason"] == "OtherNode" && check["passesThrough"] == "n2");
+            ensure!(naming.count() == VIPS.len(), "{state}");
+            Ok(())
+        })
+        .await
+    }
 
     /// Mimics kube-proxy in IPVS mode without strictARP.
     #[tokio::test(flavor = "multi_thread")]
