@@ -564,8 +564,8 @@ mod tests {
         advertisement, failed, local, routed, routed_claim, routed_pool, set_sessions,
     };
     use crate::snapshot::fixture::{
-        API_VIP, VIP, annotated, assert_has, checked, claim, condition, healthy, local_claim, merged, node,
-        only_control_plane, pool, reporting, service, slice, state, stopped, unreachable, with,
+        API_VIP, VIP, annotated, assert_has, checked, cilium, claim, condition, healthy, local_claim, merged,
+        node, only_control_plane, pool, reporting, service, slice, state, stopped, unreachable, with,
         with_control_plane,
     };
 
@@ -579,6 +579,17 @@ mod tests {
             .into_iter()
             .map(|node| node.role.as_str().to_owned())
             .collect()
+    }
+
+    #[test]
+    fn names_cilium_where_it_replaces_kube_proxy() {
+        let mut snapshot = healthy();
+        let service = snapshot.services.values().next().unwrap().clone();
+        for (replaces, expected) in [(true, "Cilium on the owner"), (false, "kube-proxy on the owner")] {
+            let settings = format!("kube-proxy-replacement={replaces}");
+            snapshot.cilium = Some(cilium(&settings));
+            assert!(describe_path(&snapshot, &service).starts_with(expected));
+        }
     }
 
     #[test]

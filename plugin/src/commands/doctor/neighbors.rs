@@ -50,7 +50,24 @@ pub(super) async fn check_load_balancers(client: &Client, snapshot: &Snapshot) -
     let mut workloads = Workload::list(client, Selector::ALL).await?;
     // The snapshot reports it if these pods cannot be listed.
     workloads.extend(Workload::static_pods(client).await.unwrap_or_default());
-    Ok(load_balancers(snapshot, &workloads))
+    let mut findings = load_balancers(snapshot, &workloads);
+    findings.extend(unknown_cilium_mode(snapshot, &workloads));
+    Ok(findings)
+}
+
+/// Only the workloads tell a cluster without Cilium from one in which its ConfigMap could not be read.
+fn unknown_cilium_mode(snapshot: &Snapshot, workloads: &[Workload]) -> Option<Finding> {
+    if snapshot.cilium.is_some() || !workloads.iter().any(is_cilium_agent) {
+        return None;
+    }
+    let message = "Its ConfigMap cilium-config was not found, so its node IPAM and its network policies were not checked.";
+    let finding = Finding::new(Reason::CheckSkipped, "Cilium", message);
+    Some(finding.with_fix("Run this as a user who may list ConfigMaps in all namespaces."))
+}
+
+pub(crate) fn is_cilium_agent(workload: &Workload) -> bool {
+    let mut containers = workload.containers.iter();
+    workload.is_running() && containers.any(|container| container.name == "cilium-agent")
 }
 
 /// Reports the load balancers that compete with FerroLB for the Services without a class.
@@ -186,7 +203,7 @@ mod tests {
 
     use super::*;
     use crate::finding::Severity;
-    use crate::snapshot::fixture::{healthy, workload};
+    use crate::snapshot::fixture::{cilium, healthy, workload};
 
     #[test]
     fn reports_only_load_balancers_that_compete() {
@@ -209,6 +226,16 @@ mod tests {
                 workload("controller", &json!({"args": ["--handle-unset-class=false"]}));
             assert_eq!(load_balancers(&snapshot, &workloads), []);
         }
+    }
+
+    #[test]
+    fn says_so_if_ciliums_mode_is_unknown() {
+        let agent = [workload("cilium", &json!({"name": "cilium-agent"}))];
+        let mut snapshot = healthy();
+        assert!(unknown_cilium_mode(&snapshot, &[]).is_none());
+        assert!(unknown_cilium_mode(&snapshot, &agent).is_some());
+        snapshot.cilium = Some(cilium(""));
+        assert!(unknown_cilium_mode(&snapshot, &agent).is_none());
     }
 
     #[test]

@@ -89,9 +89,8 @@ impl Facts {
         self.workloads.iter().filter(|workload| workload.is_running())
     }
 
-    pub(super) fn cilium_agent(&self) -> Option<&Workload> {
-        self.running()
-            .find(|workload| has_container(workload, "cilium-agent"))
+    pub(super) fn has_cilium(&self) -> bool {
+        self.workloads.iter().any(neighbors::is_cilium_agent)
     }
 
     /// The load balancers other than ServiceLB that serve the same Services as FerroLB.

@@ -1,5 +1,6 @@
 //! Judges Cilium's mode: whether the datapath can take over its Services, and what a node failure then costs.
 
+use ferrolb_crds::GROUP;
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
 
@@ -121,6 +122,26 @@ pub(super) fn check_policies(facts: &Facts) -> Option<Finding> {
     let object = format!("Services {}", short_list(&affected, 20));
     let fix = "Before the steps below, admit the clients, for example with fromEntities: [world].";
     Some(Finding::new(Reason::NetworkPolicy, object, message).with_fix(fix))
+}
+
+/// Cilium creates a Service for an Ingress, and copies only the annotations with one of these prefixes.
+pub(super) fn check_ingress(cilium: &Cilium) -> Option<Finding> {
+    let prefixes = cilium
+        .setting("ingress-lb-annotation-prefixes")
+        .unwrap_or_default();
+    if !cilium.is_enabled("enable-ingress-controller") || prefixes.contains(GROUP) {
+        return None;
+    }
+    let message = format!(
+        "Cilium does not copy an Ingress's {GROUP} annotations to its Service. Those of lbipam.cilium.io work."
+    );
+    let fix =
+        format!("To use them, add {GROUP} to Cilium's value ingressController.ingressLBAnnotationPrefixes.");
+    Some(
+        Finding::new(Reason::AnnotationIgnored, cilium, message)
+            .into_info()
+            .with_fix(fix),
+    )
 }
 
 /// Sets the value without which the datapath sees no packet where Cilium replaces kube-proxy.

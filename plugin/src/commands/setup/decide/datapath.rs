@@ -42,6 +42,7 @@ pub(super) fn choose(facts: &Facts, plan: &mut Plan) -> Datapath {
     if let ServiceProxy::Cilium(cilium) = proxy {
         cilium::choose(facts, datapath, plan);
         plan.findings.extend(cilium::check_policies(facts));
+        plan.findings.extend(cilium::check_ingress(cilium));
         if facts.snapshot.nodes.len() > 1 {
             cilium::report_cost(facts, cilium, plan);
         }
@@ -72,7 +73,7 @@ fn service_proxy(facts: &Facts) -> ServiceProxy<'_> {
     if !facts.knows(Topic::ServiceProxy) {
         return ServiceProxy::Unknown;
     }
-    if facts.cilium_agent().is_some() {
+    if facts.has_cilium() {
         let Some(cilium) = &facts.snapshot.cilium else {
             return ServiceProxy::Unknown;
         };
@@ -139,7 +140,7 @@ fn choose_datapath(facts: &Facts, proxy: ServiceProxy<'_>, plan: &mut Plan) -> D
     let is_cilium = matches!(proxy, ServiceProxy::Cilium(_));
     // Masquerading would bypass Cilium's policies, and without it the existing Services' pods see other addresses.
     // Cilium's own load balancer already shows the client's address to a pod on the node that announces the Service.
-    if !is_cilium && facts.cilium_agent().is_some() && !facts.snapshot.services.is_empty() {
+    if !is_cilium && facts.has_cilium() && !facts.snapshot.services.is_empty() {
         let reason = "Keeps connections open when a node fails. With Cilium, pods then see the clients' addresses, so first \
                       check that their allowlists and network policies admit those.";
         plan.offer(ENABLED, json!(true), reason);

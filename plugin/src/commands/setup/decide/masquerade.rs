@@ -26,7 +26,7 @@ pub(super) fn choose(facts: &Facts, datapath: Datapath, plan: &mut Plan) {
     if datapath == Datapath::Off {
         return;
     }
-    let has_cilium = facts.cilium_agent().is_some();
+    let has_cilium = facts.has_cilium();
     match facts.snapshot.installation.workload("proxy") {
         Some(proxy) if masquerades(proxy) && has_cilium => {
             let reason =
@@ -85,7 +85,7 @@ pub(super) fn remove_annotations(facts: &Facts, datapath: Datapath, plan: &mut P
         Step::pinned(object.annotations()) == Some(Step::KubeProxy)
     });
     // With Cilium, the value stays off, so only the annotation hides the clients' addresses.
-    if datapath == Datapath::Off || opted_out.is_empty() || facts.cilium_agent().is_some() {
+    if datapath == Datapath::Off || opted_out.is_empty() || facts.has_cilium() {
         return;
     }
     let mut text = format!(

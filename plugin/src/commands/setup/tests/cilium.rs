@@ -153,6 +153,25 @@ fn an_installation_gets_the_value_only_as_a_suggestion() {
 }
 
 #[test]
+fn says_how_our_annotations_reach_the_service_of_an_ingress() {
+    for (settings, expected) in [
+        ("", false),
+        ("enable-ingress-controller=true", true),
+        (
+            "enable-ingress-controller=true ingress-lb-annotation-prefixes=ferrolb.io",
+            false,
+        ),
+    ] {
+        let printed = plain(&plan(&mode(settings), RANGE));
+        assert_eq!(
+            printed.contains("ingressLBAnnotationPrefixes"),
+            expected,
+            "{settings}"
+        );
+    }
+}
+
+#[test]
 fn checks_cilium_on_the_ipv6_loopback_address_if_it_has_no_ipv4() {
     assert_eq!(
         values(&plan(&mode("enable-ipv4=false"), RANGE))["speaker"]["proxyHealthURL"],
