@@ -49,7 +49,8 @@ const ANNOTATIONS: Annotations = Annotations {
     relevant: Names("io.cilium/lb-ipam* io.cilium.nodeipam/* lbipam.cilium.io/* service.cilium.io/node*"),
     known: Names(
         "io.cilium/lb-ipam-sharing-cross-namespace io.cilium/lb-ipam-sharing-key \
-         lbipam.cilium.io/sharing-cross-namespace lbipam.cilium.io/sharing-key",
+         lbipam.cilium.io/sharing-cross-namespace lbipam.cilium.io/sharing-key service.cilium.io/node \
+         service.cilium.io/node-selector",
     ),
 };
 

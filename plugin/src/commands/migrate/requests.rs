@@ -4,20 +4,13 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ferrolb_core::k8s::service::ServiceKey;
-use ferrolb_crds::annotation::{INITIAL_IPS, LOAD_BALANCER_IPS, SHARING_KEY};
+use ferrolb_crds::annotation::{self, INITIAL_IPS, LOAD_BALANCER_IPS, SHARING_KEY};
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt;
 
 use crate::finding::{Finding, Reason};
 use crate::output::{list, shell_word};
 use crate::snapshot::{self, Snapshot};
-
-const CILIUM_SHARING_KEYS: [&str; 2] = ["lbipam.cilium.io/sharing-key", "io.cilium/lb-ipam-sharing-key"];
-
-const CILIUM_SHARING_NAMESPACES: [&str; 2] = [
-    "lbipam.cilium.io/sharing-cross-namespace",
-    "io.cilium/lb-ipam-sharing-cross-namespace",
-];
 
 /// The addresses that the other product reads from the annotation, or else from `spec.loadBalancerIP`.
 pub(super) fn requested(service: &Service) -> Vec<IpAddr> {
@@ -58,7 +51,6 @@ pub(super) fn check(snapshot: &Snapshot, is_served: impl Fn(&Service) -> bool) -
     let mut findings = Vec::new();
     for (key, service) in services {
         findings.extend(request(key, service));
-        findings.extend(sharing_namespaces(key, service));
         findings.extend(sharing(key, service, &sharing_keys));
     }
     findings
@@ -122,67 +114,29 @@ fn request(key: &ServiceKey, service: &Service) -> Option<Finding> {
 /// The sharing key to suggest for the Services on an address: one that any of them already has, or else the
 /// address.
 fn sharing_key(address: IpAddr, users: &[&Service]) -> String {
-    let ours = users
+    let existing = users
         .iter()
-        .find_map(|service| SHARING_KEY.find(service.annotations()))
-        .map(|(_, value)| value);
-    let existing = ours.or_else(|| users.iter().copied().find_map(cilium_sharing_key));
-    existing.map_or_else(|| address.to_string(), str::to_owned)
+        .find_map(|service| annotation::sharing_key(service.annotations()));
+    existing.map_or_else(|| address.to_string(), |(_, value)| value.to_owned())
 }
 
-fn cilium_sharing_key(service: &Service) -> Option<&str> {
-    let value = CILIUM_SHARING_KEYS
-        .iter()
-        .find_map(|key| service.annotations().get(*key));
-    value.map(|value| value.trim()).filter(|value| !value.is_empty())
-}
-
-/// Reports a Service that needs FerroLB's sharing key. `sharing_keys` has the key to suggest for each shared
-/// address.
+/// Reports a Service that shares an address without a sharing key, as kube-vip allows. `sharing_keys` has the key to
+/// suggest for each shared address.
 fn sharing(key: &ServiceKey, service: &Service, sharing_keys: &BTreeMap<IpAddr, String>) -> Option<Finding> {
-    if SHARING_KEY.find(service.annotations()).is_some() {
+    if annotation::sharing_key(service.annotations()).is_some() {
         return None;
     }
-    let object = format!("Service {key}");
-    let shared = addresses(service)
+    let (address, value) = addresses(service)
         .into_iter()
-        .find_map(|address| sharing_keys.get_key_value(&address));
-    let (finding, value) = match shared {
-        Some((address, value)) => {
-            let message = format!("It shares {address}, which FerroLB allows only with its own sharing key.");
-            (
-                Finding::new(Reason::SharingKeyMissing, object, message).into_error(),
-                value.as_str(),
-            )
-        }
-        None => {
-            let message = "FerroLB does not read Cilium's sharing key.";
-            (
-                Finding::new(Reason::SharingKeyMissing, object, message),
-                cilium_sharing_key(service)?,
-            )
-        }
-    };
+        .find_map(|address| sharing_keys.get_key_value(&address))?;
+    let message = format!("It shares {address}, which FerroLB allows only with a sharing key.");
     let annotation = shell_word(&format!("{}={value}", SHARING_KEY.key()));
-    Some(finding.with_fix(kubectl("annotate", key, &annotation)))
-}
-
-/// Warns that sharing becomes possible across all namespaces. Cilium shares an address only with the namespaces
-/// that a Service lists, and by default with no other.
-fn sharing_namespaces(key: &ServiceKey, service: &Service) -> Option<Finding> {
-    let listed = CILIUM_SHARING_NAMESPACES
-        .iter()
-        .find_map(|annotation| service.annotations().get_key_value(*annotation));
-    let limit = match listed {
-        Some((_, value)) if value.split(',').any(|entry| entry.trim() == "*") => return None,
-        Some((annotation, value)) => format!("Its annotation {annotation} limits sharing to {value:?}"),
-        None if cilium_sharing_key(service).is_none() => return None,
-        None => "Cilium shares its address only within its namespace".to_owned(),
-    };
-    let message =
-        format!("{limit}, but in a converted pool, a Service of any namespace can use its sharing key.");
-    let fix = "To restrict that, set the pool's allocation.namespaces, or its sharing to SameNamespace.";
-    Some(Finding::new(Reason::NotCarriedOver, format!("Service {key}"), message).with_fix(fix))
+    let finding = Finding::new(Reason::SharingKeyMissing, format!("Service {key}"), message);
+    Some(
+        finding
+            .into_error()
+            .with_fix(kubectl("annotate", key, &annotation)),
+    )
 }
 
 fn kubectl(verb: &str, service: &ServiceKey, arguments: &str) -> String {

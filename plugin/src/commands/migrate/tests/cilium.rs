@@ -138,28 +138,18 @@ fn a_policy_announces_only_the_services_that_it_selects() {
 }
 
 #[test]
-fn warns_that_sharing_is_no_longer_limited_to_namespaces() {
-    for (key, value, text) in [
-        (
-            "lbipam.cilium.io/sharing-cross-namespace",
-            "a,b",
-            "limits sharing to \"a,b\"",
-        ),
-        (
-            "io.cilium/lb-ipam-sharing-cross-namespace",
-            "a",
-            "limits sharing to \"a\"",
-        ),
-        ("lbipam.cilium.io/sharing-cross-namespace", "*", "!NotCarriedOver"),
-        ("lbipam.cilium.io/sharing-key", "k", "only within its namespace"),
-    ] {
-        let service = load_balancer("s", &["198.51.100.1"], annotated(key, value));
-        assert_outcome(
-            &CILIUM,
-            &format!("{RESOURCES}{service}"),
-            true,
-            &[text, "!NotRead"],
-        );
+fn services_share_an_address_without_an_edit() {
+    for prefix in ["lbipam.cilium.io/", "io.cilium/lb-ipam-"] {
+        let service = |name: &str, namespace: &str, port: u16| {
+            let annotations = json!({format!("{prefix}sharing-key"): "k", format!("{prefix}sharing-cross-namespace"): "a,b"});
+            let metadata = json!({"namespace": namespace, "annotations": annotations});
+            let change = json!({"metadata": metadata, "spec": {"ports": [{"port": port}]}});
+            load_balancer(name, &["198.51.100.1"], change)
+        };
+        let migration =
+            migrate(&[RESOURCES.to_owned(), service("x", "a", 53), service("y", "b", 80)].concat());
+        assert_keeps_all(&migration, 4);
+        assert_eq!(migration.findings, []);
     }
 }
 
@@ -228,9 +218,8 @@ fn names_what_it_cannot_convert() {
     let class = json!({"loadBalancerClass": "io.cilium/l2-announcer"});
     fails(service(&[one], class), "(OtherClass)");
     let sharing = |address| load_balancer("s", &[address], annotated("lbipam.cilium.io/sharing-key", "it's"));
-    let command = |name| format!(r"annotate service {name} 'ferrolb.io/sharing-key=it'\''s'");
-    warns(sharing(one), &command("s"));
-    fails(sharing("198.51.100.200"), &command("dns"));
+    let command = r"annotate service dns 'ferrolb.io/sharing-key=it'\''s'";
+    fails(sharing("198.51.100.200"), command);
 }
 
 #[test]

@@ -180,7 +180,8 @@ fn names_the_products_annotations_that_nothing_reads() {
         (&METALLB, metallb, "example.com/owner", false),
         (&KUBE_VIP, kube_vip, "kube-vip.io/loadbalancerHostname", true),
         (&KUBE_VIP, kube_vip, "kube-vip.io/vipHost", false),
-        (&CILIUM, cilium, "service.cilium.io/node", true),
+        (&CILIUM, cilium, "service.cilium.io/nodes", true),
+        (&CILIUM, cilium, "service.cilium.io/node", false),
         (&CILIUM, cilium, "service.cilium.io/global", false),
     ] {
         let service = load_balancer("s", &[], annotated(key, "x"));
