@@ -4,11 +4,12 @@
 set -euo pipefail
 
 usage='usage: release.sh STEP
-  version [TAG]            Print the version. Fail unless TAG and the changelog name it.
-  notes REGISTRY REPO_URL  Print the release notes.
-  push REGISTRY            Push the images and the chart in the current directory.
-  sign REGISTRY            Sign them with cosign.
-  pull REGISTRY            Check that they can be pulled without credentials.'
+  version [TAG]                       Print the version. Fail unless TAG and the changelog name it.
+  repository REPO_URL                 Fail unless the manual and the chart name this repository.
+  notes REGISTRY REPO_URL [PREVIOUS]  Print the release notes. They list changes only after a PREVIOUS release.
+  push REGISTRY                       Push the images and the chart in the current directory.
+  sign REGISTRY                       Sign them with cosign.
+  pull REGISTRY                       Check that they can be pulled without credentials.'
 
 root=$(dirname "$0")/..
 version=$(sed -n 's/^version: //p' "$root/charts/ferrolb/Chart.yaml")
@@ -35,8 +36,16 @@ check_tag() {
   [ "$newest" = "## $version" ] || fail "The first section of CHANGELOG.md must be '## $version', not '$newest'."
 }
 
-# Prints the newest changelog section: its upgrade steps for 1, and the rest for 0.
+check_repository() {
+  grep --quiet --line-regexp --fixed-strings "home: $1" "$root/charts/ferrolb/Chart.yaml" ||
+    fail "The chart's home is not $1, so the release would have wrong links and commands." \
+      "Run 'cargo xtask publish ${1#https://*/}', commit the result, and tag that commit."
+}
+
+# Prints the newest changelog section: its upgrade steps for 1, and the rest for 0. Prints nothing for the first
+# release, whose readers know no earlier version.
 changelog() {
+  [ -n "$previous" ] || return 0
   awk -v wanted="$1" '
     /^## / { section++; next }
     /^### / { steps = /^### Upgrade steps/; if (steps) next }
@@ -45,24 +54,25 @@ changelog() {
 }
 
 notes() {
+  local previous=$2
   # A release's page has no relative links.
   sed -E -e 's|\]\(#|](CHANGELOG.md#|g' -e "s|\]\(([^):]+)\)|]($1/blob/v$version/\1)|g" << EOF
 ## Install
 
-Check the [requirements](docs/installation.md#requirements), and choose unused addresses of your LAN outside the DHCP range.
-**With k3s, Talos, Cilium or another load balancer, read the [quick start](docs/quick-start.md) first.**
-This command enables the [datapath](docs/datapath.md), so NetworkPolicies and applications such as Pi-hole must admit the addresses of clients.
+Unpack your platform's \`kubectl-ferrolb\` archive below into your PATH, and follow the [quick start](docs/quick-start.md).
+The plugin chooses the settings for your cluster and prints the steps, also for k3s, Talos, Cilium or a migration.
+
+On a new cluster with kube-proxy and no other load balancer, one command is enough. Use addresses of your LAN outside the DHCP range:
 
 \`\`\`sh
 helm install ferrolb $chart --version $version -n ferrolb-system --create-namespace \\
-  --set 'addressPools[0].name=home,addressPools[0].addresses={192.168.1.200-192.168.1.240}' --set datapath.enabled=true
+  --set 'addressPools[0].name=home,addressPools[0].addresses={192.168.1.200-192.168.1.240}' \\
+  --set datapath.enabled=true,datapath.masquerade=true
 \`\`\`
-
-For the kubectl plugin, unpack your platform's \`kubectl-ferrolb\` archive below into your PATH.
 
 ## Upgrade
 
-If you skip a version, first follow its steps in the [changelog](CHANGELOG.md).
+First follow the [changelog](CHANGELOG.md)'s steps for every version after yours.
 $(changelog 1)
 
 This keeps your settings, except that it selects the released images instead of those of \`cargo xtask install\` or a mirror:
@@ -80,6 +90,8 @@ helm rollback ferrolb -n ferrolb-system
 
 ## Changes
 $(changelog 0)
+
+The [changelog](CHANGELOG.md) has every version.
 EOF
 }
 
@@ -118,7 +130,8 @@ pull() {
 case ${1:-}:$# in
   version:1) echo "$version" ;;
   version:2) check_tag "$2"; echo "$version" ;;
-  notes:3) use_registry "$2"; notes "$3" ;;
+  repository:2) check_repository "$2" ;;
+  notes:3 | notes:4) use_registry "$2"; notes "$3" "${4:-}" ;;
   push:2) use_registry "$2"; push ;;
   sign:2) use_registry "$2"; sign ;;
   pull:2) use_registry "$2"; pull ;;

@@ -1,14 +1,19 @@
-# Builds the documentation of main. To publish it too, set the source of Pages to GitHub Actions in the repository's settings.
+# Publishes the manual of the latest release, or that of main before the first one. A push to main only builds the site.
+# The source of Pages must be GitHub Actions in the repository's settings.
 name: docs
 on:
   push:
     branches: [main]
+  # Not the tag itself, because by default only a run on the default branch may deploy to Pages.
+  workflow_run:
+    workflows: [release]
+    types: [completed]
   workflow_dispatch:
 
 permissions: {}
 
 concurrency:
-  group: ${{ github.workflow }}
+  group: ${{ github.workflow }}-${{ github.event_name == 'push' }}
 
 jobs:
   build:
@@ -16,8 +21,19 @@ jobs:
     timeout-minutes: 15
     permissions: {contents: read}
     steps:
+      - name: Find the latest release
+        id: release
+        if: github.event_name != 'push'
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: |
+          tag=$(gh release list --exclude-drafts --json tagName,isLatest --jq '.[] | select(.isLatest).tagName')
+          echo "tag=$tag" >> "$GITHUB_OUTPUT"
       - uses: actions/checkout@v5
-        with: {persist-credentials: false}
+        with:
+          ref: ${{ steps.release.outputs.tag }}
+          persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
       - run: cargo xtask docs
         env: {CARGO_TARGET_DIR: target}
@@ -26,7 +42,7 @@ jobs:
 
   publish:
     needs: build
-    if: github.event.repository.has_pages
+    if: github.event_name != 'push' && github.event.repository.has_pages
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions: {pages: write, id-token: write}

@@ -27,10 +27,11 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
-      - name: Check that the tag is the version
+      - name: Check that the source names this tag and repository
         id: names
         run: |
           if [ "$GITHUB_REF_TYPE" = tag ]; then .github/release.sh version "$GITHUB_REF_NAME"; fi
+          .github/release.sh repository "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY"
           version=$(.github/release.sh version)
           echo "version=$version" >> "$GITHUB_OUTPUT"
           echo "registry=ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" >> "$GITHUB_OUTPUT"
@@ -197,7 +198,8 @@ jobs:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
         run: |
-          .github/release.sh notes "$REGISTRY" "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" > notes.md
+          previous=$(gh release list --exclude-drafts --json tagName --jq 'map(.tagName) - ["v" + env.VERSION] | first // ""')
+          .github/release.sh notes "$REGISTRY" "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" "$previous" > notes.md
           if gh release view "v$VERSION" > /dev/null; then
             gh release upload "v$VERSION" --clobber dist/*
             gh release edit "v$VERSION" --notes-file notes.md

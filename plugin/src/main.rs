@@ -17,6 +17,7 @@ mod manifests;
 mod output;
 mod placement;
 mod problems;
+mod release;
 mod routing;
 mod snapshot;
 

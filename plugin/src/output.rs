@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tabwriter::TabWriter;
 
 use crate::finding::{Finding, Severity};
+use crate::release::link_pages;
 
 const BOLD: Style = Style::new().bold();
 const ERROR: Style = AnsiColor::Red.on_default().bold();
@@ -42,7 +43,7 @@ pub(crate) struct Screen {
 
 impl Screen {
     pub(crate) fn line(&mut self, text: &str) {
-        self.text += &escape(text);
+        self.text += &escape(&link_pages(text));
         self.text.push('\n');
     }
 

@@ -36,10 +36,8 @@ pub fn yaml_examples() -> Result<Vec<(PathBuf, String)>> {
 /// The `sh` code blocks between a heading of a page in `docs/` and the next heading. Fails unless there are exactly
 /// `N`, so that a new block does not go untested.
 pub fn commands<const N: usize>(page: &str, heading: &str) -> Result<[String; N]> {
-    let text = format!(
-        "\n{}",
-        fs::read_to_string(chart::source().join("docs").join(page))?
-    );
+    let text = fs::read_to_string(chart::source().join("docs").join(page))?;
+    let text = format!("\n{}", visible(&text));
     let title = format!("{heading}\n");
     let mut sections = text
         .split("\n#")
@@ -49,6 +47,14 @@ pub fn commands<const N: usize>(page: &str, heading: &str) -> Result<[String; N]
     found
         .try_into()
         .map_err(|found| anyhow!("{page} must have {N} blocks under {heading:?}, not {found:#?}"))
+}
+
+/// A page without the passages that stay hidden until `cargo xtask publish`.
+pub fn visible(page: &str) -> String {
+    let mut parts = page.split("<!-- once published\n");
+    let start = parts.next().unwrap_or_default();
+    let rest = parts.map(|part| part.split_once("-->\n").map_or(part, |(_, rest)| rest));
+    String::from_iter([start].into_iter().chain(rest))
 }
 
 fn blocks(text: &str, language: &str) -> impl Iterator<Item = String> {

@@ -15,7 +15,7 @@ use crate::generate::{crds, docs};
 use crate::install::push;
 use crate::lab::{cluster, demo};
 use crate::packaging::image;
-use crate::release::{compat, dist, rehearse};
+use crate::release::{compat, dist, publish, rehearse};
 use crate::workspace::Workspace;
 
 mod bench;
@@ -57,6 +57,7 @@ enum Command {
     Ci(ci::Args),
     Image(image::Args),
     Dist(dist::Args),
+    Publish(publish::Args),
     Rehearse(rehearse::Args),
     Cluster(cluster::Args),
     Mutants(mutants::Args),
@@ -82,6 +83,7 @@ fn run(cli: Cli) -> Result<()> {
         Command::Install(args) => install::run(&workspace, &args),
         Command::Push(args) => push::run(&workspace, &args),
         Command::Dist(args) => dist::run(&workspace, &args),
+        Command::Publish(args) => publish::run(&workspace, &args),
         Command::Rehearse(args) => rehearse::run(&workspace, &args),
         Command::Demo(args) => demo::run(&workspace, &args),
         Command::Test(args) => test::run(&workspace, &args),
@@ -128,6 +130,7 @@ mod tests {
             "install",
             "push",
             "dist",
+            "publish",
             "rehearse",
             "mutants",
             "compat record",

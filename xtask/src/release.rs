@@ -3,4 +3,5 @@
 pub(crate) mod compat;
 pub(crate) mod dist;
 pub(crate) mod history;
+pub(crate) mod publish;
 pub(crate) mod rehearse;

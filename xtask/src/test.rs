@@ -119,6 +119,7 @@ fn prepare<'a>(workspace: &'a Workspace, args: &Args, suite: Suite) -> Result<Ar
         }
         artifacts.add_version_matrix()?;
         artifacts.add(&debian::BROWSER)?;
+        artifacts.add_released_plugin()?;
     }
     if matches!(suite, Suite::Full | Suite::Benchmarks) || args.ignores_default_filter() {
         artifacts.add(&debian::DNS)?;

@@ -8,6 +8,16 @@ ClusterRole names make Helm reject a second release.
 {{ . | replace "+" "_" | trunc 63 | trimAll "-_." | quote }}
 {{- end }}
 
+{{/*
+The URL in front of a path such as docs/bgp.md, with its slash. It is empty for a source build, which has no Git tag
+to link to.
+*/}}
+{{- define "ferrolb.manual" -}}
+{{- if and .Chart.Home (index .Chart.Annotations "ferrolb.io/published-to") (not (contains "-build." .Chart.AppVersion)) }}
+{{- printf "%s/blob/v%s/" .Chart.Home .Chart.AppVersion }}
+{{- end }}
+{{- end }}
+
 {{- define "ferrolb.appLabels" -}}
 app.kubernetes.io/name: ferrolb
 app.kubernetes.io/instance: {{ .Release.Name | quote }}

@@ -5,10 +5,9 @@ use std::path::PathBuf;
 
 use ferrolb_crds::control_plane::{API_SERVER_PORT, GOSSIP_PORT, parse_address};
 
-/// The image of the release that this plugin belongs to. `cargo xtask dist` and the release workflow set it.
-const RELEASED_IMAGE: Option<&str> = option_env!("FERROLB_RELEASED_IMAGE");
+use crate::release;
 
-const IMAGE: &str = match RELEASED_IMAGE {
+const IMAGE: &str = match release::IMAGE {
     Some(image) => image,
     None => concat!("ghcr.io/ferrolb/ferrolb-speaker:", env!("CARGO_PKG_VERSION")),
 };
@@ -56,7 +55,7 @@ pub(crate) struct ControlPlane {
 
 impl ControlPlane {
     pub(crate) fn is_side_loaded(&self) -> bool {
-        is_side_loaded(&self.image, RELEASED_IMAGE)
+        is_side_loaded(&self.image, release::IMAGE)
     }
 }
 

@@ -127,6 +127,22 @@ impl<'a> Artifacts<'a> {
             .try_for_each(|name| link(&built, &self.directory.join("bin").join(name)))
     }
 
+    /// Builds and adds the plugin of a release in `registry.example.org/ferrolb`. Build the tests afterwards, which
+    /// restores the ordinary plugin.
+    pub(crate) fn add_released_plugin(&self) -> Result<()> {
+        let speaker = image::reference("registry.example.org/ferrolb", "ferrolb-speaker", image::TAG);
+        let workspace = self
+            .workspace
+            .with_variable(binaries::RELEASED_IMAGE_VARIABLE, &speaker);
+        // Selecting the tests too gives the dependencies the features that they are already built with.
+        let mut build = binaries::lab_build(&workspace, &["--locked", "--workspace", "--bins"]);
+        build.args(["--features=ferrolb-tests/e2e", "--test=e2e"]);
+        process::step("building a released plugin", || process::run(&mut build))?;
+        let built = Profile::Lab.directory(self.workspace).join(binaries::PLUGIN);
+        fs::copy(built, self.directory.join("released-plugin")).context("cannot copy the released plugin")?;
+        Ok(())
+    }
+
     /// Builds and adds the allocator benchmark.
     pub(crate) fn add_allocations(&self) -> Result<()> {
         let built = binaries::build_allocations(self.workspace)?;

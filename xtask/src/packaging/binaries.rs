@@ -17,6 +17,9 @@ pub(crate) const SHIPPED: [&str; 3] = ["ferrolb-controller", "ferrolb-speaker", 
 /// The kubectl plugin's package and binary.
 pub(crate) const PLUGIN: &str = "kubectl-ferrolb";
 
+/// Makes the plugin a released one when it is compiled. The speaker's image tells it the registry and the version.
+pub(crate) const RELEASED_IMAGE_VARIABLE: &str = "FERROLB_RELEASED_IMAGE";
+
 /// The allocator benchmark, an example of `ferrolb-core`.
 pub(crate) const ALLOCATIONS: &str = "allocations";
 

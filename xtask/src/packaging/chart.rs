@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::packaging::image::REPOSITORY;
+use crate::packaging::image::{REPOSITORY, SOURCE_URL, TAG};
 use crate::process;
 use crate::workspace::Workspace;
 
@@ -58,7 +58,7 @@ pub(crate) fn require_helm() -> Result<()> {
     process::require("helm", "Install Helm 3.14 or newer")
 }
 
-/// Copies the chart and makes `registry` its default.
+/// Copies the chart, makes `registry` its default, and links its README to the manual of this version.
 pub(crate) fn stamp(workspace: &Workspace, registry: &str) -> Result<PathBuf> {
     let copy = workspace.target().join("stamped-chart");
     if copy.exists() {
@@ -77,6 +77,12 @@ pub(crate) fn stamp(workspace: &Workspace, registry: &str) -> Result<PathBuf> {
         &values,
         fs::read_to_string(&values)?.replace(REPOSITORY, registry),
     )?;
+    let readme = copy.join("README.md");
+    let mut text = fs::read_to_string(&readme)?.replace(REPOSITORY, registry);
+    if !SOURCE_URL.is_empty() {
+        text = text.replace("](../../", &format!("]({SOURCE_URL}/blob/v{TAG}/"));
+    }
+    fs::write(readme, text)?;
     let annotation = format!("annotations:\n  ferrolb.io/published-to: {registry}\n");
     fs::write(&metadata, fs::read_to_string(&metadata)? + &annotation)?;
     Ok(copy)

@@ -1,5 +1,6 @@
 //! `cargo xtask image`: builds the container images without a container engine.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -15,11 +16,15 @@ use crate::workspace::Workspace;
 
 pub(crate) mod oci;
 
-/// The image repository, which must match the chart's default.
+/// The chart's default repository. It only names the images of a source build, which are never pulled. A release has
+/// the registry that `dist` was given.
 pub(crate) const REPOSITORY: &str = "ghcr.io/ferrolb";
 
 /// The images' tag: the version that all packages of the workspace share.
 pub(crate) const TAG: &str = env!("CARGO_PKG_VERSION");
+
+/// The URL of the Git repository, which is empty until `cargo xtask publish` sets it.
+pub(crate) const SOURCE_URL: &str = env!("CARGO_PKG_REPOSITORY");
 
 /// The size limit of each image.
 const MAX_BYTES: u64 = 12_000_000;
@@ -123,18 +128,18 @@ pub(crate) fn reference(registry: &str, name: &str, tag: &str) -> String {
 /// A label holds its reference, so that each name has its own image ID. From Kubernetes 1.35, a kubelet that has
 /// pulled an ID demands a pull for every other repository with that ID, which a side-loaded image cannot satisfy.
 fn image(name: &str, reference: &str, arch: Arch, binaries: &Path) -> Image {
+    let mut labels = BTreeMap::from([
+        ("org.opencontainers.image.title", name),
+        ("io.ferrolb.image.reference", reference),
+        ("org.opencontainers.image.licenses", "Apache-2.0"),
+    ]);
+    if !SOURCE_URL.is_empty() {
+        labels.insert("org.opencontainers.image.source", SOURCE_URL);
+    }
     Image {
         arch,
         files: vec![(name.to_owned(), binaries.join(name))],
-        config: json!({
-            "Entrypoint": [format!("/{name}")],
-            "User": user(name),
-            "Labels": {
-                "org.opencontainers.image.title": name,
-                "io.ferrolb.image.reference": reference,
-                "org.opencontainers.image.licenses": "Apache-2.0",
-            },
-        }),
+        config: json!({"Entrypoint": [format!("/{name}")], "User": user(name), "Labels": labels}),
     }
 }
 

@@ -30,7 +30,7 @@ const KUBERNETES: &str = "--kube-version=1.31.0";
 /// Write a release: multi-platform images, the chart, a single manifest, the kubectl plugin with its krew
 /// manifest, and checksums.
 ///
-/// The chart, the manifest and the plugin's control plane pods pull from --registry. Chart values apply to the manifest only. Needs Helm.
+/// The chart, the manifest and the plugin's commands pull from --registry. Chart values apply to the manifest only. Needs Helm.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -45,8 +45,7 @@ pub(crate) struct Args {
     /// kubectl-ferrolb-windows-amd64.exe. Build them with FERROLB_RELEASED_IMAGE=REGISTRY/ferrolb-speaker:VERSION.
     #[arg(long, value_name = "DIRECTORY")]
     plugins: Option<PathBuf>,
-    /// Where krew downloads the plugin's archives [default: this version's release in github.com/OWNER/ferrolb if
-    /// the registry is ghcr.io/OWNER, otherwise in github.com/ferrolb/ferrolb].
+    /// Where krew downloads the plugin's archives [default: this version's release on GitHub].
     #[arg(long, value_name = "URL", value_parser = krew::parse_download_url)]
     download_url: Option<String>,
     #[command(flatten)]
@@ -88,7 +87,7 @@ pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     )?;
     let mut files = vec![MANIFEST.to_owned(), format!("ferrolb-{TAG}.tgz")];
 
-    let stamped = workspace.with_variable(plugin::IMAGE_VARIABLE, &speaker);
+    let stamped = workspace.with_variable(binaries::RELEASED_IMAGE_VARIABLE, &speaker);
     let build = |packages: &[&str]| args.binaries.build(&stamped, packages, || Ok(Arch::ALL.into()));
     image::pack_multi_platform(&build(&SHIPPED)?, &registry.path, output)?;
     files.extend(SHIPPED.map(|name| format!("{name}.tar")));
@@ -149,7 +148,7 @@ fn write_plugin_archives(workspace: &Workspace, args: &Args, plugins: &Executabl
     let download_url = args
         .download_url
         .clone()
-        .unwrap_or_else(|| krew::default_download_url(&args.registry.path));
+        .unwrap_or_else(|| krew::default_download_url(image::SOURCE_URL, &args.registry.path));
     let manifest = krew::manifest(&download_url, &digests);
     write(krew::MANIFEST.to_owned(), manifest.as_bytes())?;
     Ok(files)

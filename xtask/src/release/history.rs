@@ -69,7 +69,10 @@ impl Release {
             let mut git = Command::new("git");
             git.args(["archive", commit, "--output"]).arg(&archive);
             process::run(git.current_dir(workspace.root())).with_context(|| {
-                format!("cannot export commit {commit}; in a shallow clone, run `git fetch --unshallow`")
+                format!(
+                    "cannot export commit {commit}; in a shallow clone, run `git fetch --unshallow`, and if the \
+                     history was squashed or rewritten, restore it"
+                )
             })?;
             tar::Archive::new(fs::File::open(&archive)?).unpack(draft)?;
             Ok(fs::remove_file(archive)?)

@@ -7,7 +7,7 @@ use crate::packaging::binaries::{self, Profile};
 use crate::workspace::Workspace;
 use crate::{process, test};
 
-/// Rehearse a release: push it to a local registry, install it as its notes say, and reach a Service.
+/// Rehearse a release: push it to a local registry, install it as its notes and the README say, and reach a Service.
 ///
 /// Builds the images for this machine's architecture, and publishes nothing. Needs root.
 #[derive(clap::Args)]
@@ -20,6 +20,7 @@ pub(crate) struct Args {
 pub(crate) fn run(workspace: &Workspace, args: &Args) -> Result<()> {
     let mut artifacts = Artifacts::prepare(workspace, &args.kubernetes, Profile::Release)?;
     artifacts.add(&debian::REGISTRY)?;
+    artifacts.add_released_plugin()?;
     test::build(workspace)?;
     binaries::build_release(workspace)?;
     artifacts.add_product()?;

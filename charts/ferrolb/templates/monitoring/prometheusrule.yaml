@@ -1,12 +1,7 @@
 {{- if ((.Values.monitoring).prometheusRule).enabled }}
 {{- $group := first (.Files.Get "files/alerts.yaml" | fromYaml).groups }}
 {{- $disabled := .Values.monitoring.prometheusRule.disabledAlerts | default list }}
-{{- $runbooks := .Values.monitoring.prometheusRule.runbookBaseURL }}
-{{- $published := index .Chart.Annotations "ferrolb.io/published-to" }}
-{{- /* A version from `cargo xtask push` has no Git tag to link to. */}}
-{{- if and (eq (dir $published) "ghcr.io") (not (contains "-build." .Chart.AppVersion)) }}
-  {{- $runbooks = $runbooks | default (printf "https://github.com/%s/ferrolb/blob/v%s" (base $published) .Chart.AppVersion) }}
-{{- end }}
+{{- $runbooks := .Values.monitoring.prometheusRule.runbookBaseURL | default (include "ferrolb.manual" .) }}
 {{- $optional := .Values.monitoring.prometheusRule.optionalNodes | default list | join "|" | replace "." "[.]" }}
 {{- $names := list }}
 {{- $rules := list }}

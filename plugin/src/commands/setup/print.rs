@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::plan::{Plan, Setting};
 use crate::finding::has_errors;
 use crate::output::{Report, Screen, escape};
+use crate::release::link_pages;
 
 /// `cargo xtask install` recognizes the file by this line.
 const HEADER: &str = "# Written by kubectl ferrolb setup.\n";
@@ -50,7 +51,8 @@ fn entry(setting: &Setting) -> String {
         None => ("", setting.key),
     };
     let start = format!("{indent}{}", comment_if(setting.optional));
-    let mut text = format!("{indent}# {}\n{start}{key}:", escape(&setting.reason));
+    let reason = escape(&link_pages(&setting.reason));
+    let mut text = format!("{indent}# {reason}\n{start}{key}:");
     match &setting.value {
         Value::Array(items) if items.iter().any(Value::is_object) => {
             for fields in items.iter().filter_map(Value::as_object) {
@@ -98,7 +100,7 @@ impl Report for Plan {
         for (index, step) in self.steps.iter().enumerate() {
             screen.line("");
             let mut line = format!("{}.", index + 1);
-            for word in step.text.split(' ') {
+            for word in link_pages(&step.text).split(' ') {
                 if line.len() + word.len() >= WIDTH {
                     screen.line(&line);
                     line = "  ".to_owned();

@@ -122,6 +122,17 @@ impl Artifacts {
         Ok(self)
     }
 
+    /// The plugin of a release in `registry.example.org/ferrolb`.
+    pub fn released_plugin(&self) -> Result<PathBuf> {
+        let plugin = self.directory.join("released-plugin");
+        if !plugin.exists() {
+            bail!(
+                "the released plugin is not built: run `cargo xtask rehearse` or `cargo xtask test --full`"
+            );
+        }
+        Ok(plugin)
+    }
+
     /// The allocator benchmark.
     pub fn allocations(&self) -> PathBuf {
         self.directory.join("allocations")

@@ -57,8 +57,11 @@ spec:
     text
 }
 
-/// This version's GitHub release, under the registry's owner if the registry is GHCR.
-pub(super) fn default_download_url(registry: &str) -> String {
+/// This version's GitHub release. Before the repository is known, the owner of a GHCR registry stands in.
+pub(super) fn default_download_url(source_url: &str, registry: &str) -> String {
+    if !source_url.is_empty() {
+        return format!("{source_url}{RELEASES}v{TAG}");
+    }
     let owner = registry
         .strip_prefix("ghcr.io/")
         .and_then(|path| path.split('/').next())
@@ -123,14 +126,15 @@ mod tests {
     }
 
     #[test]
-    fn default_url_and_homepage_follow_the_ghcr_owner() {
-        for (registry, owner) in [
-            ("ghcr.io/me", "me"),
-            ("ghcr.io/me/lb", "me"),
-            ("nas:5000/me", "ferrolb"),
+    fn default_url_and_homepage_follow_the_repository() {
+        for (source_url, registry, name) in [
+            ("https://github.com/Me/lb", "ghcr.io/me", "Me/lb"),
+            ("", "ghcr.io/me", "me/ferrolb"),
+            ("", "ghcr.io/me/lb", "me/ferrolb"),
+            ("", "nas:5000/me", "ferrolb/ferrolb"),
         ] {
-            let url = default_download_url(registry);
-            let repository = format!("https://github.com/{owner}/ferrolb");
+            let url = default_download_url(source_url, registry);
+            let repository = format!("https://github.com/{name}");
             assert_eq!(url, format!("{repository}/releases/download/v{TAG}"));
             let text = manifest(&url, &BTreeMap::new());
             assert!(

@@ -10,12 +10,10 @@ use flate2::write::GzEncoder;
 
 use super::platform::{Os, Platform};
 use crate::packaging::arch::Arch;
+use crate::packaging::binaries::RELEASED_IMAGE_VARIABLE;
 
 /// The krew index requires this file in every archive.
 pub(super) const LICENSE: &str = "LICENSE";
-
-/// Sets the default of `control-plane --image` when the plugin is compiled.
-pub(super) const IMAGE_VARIABLE: &str = "FERROLB_RELEASED_IMAGE";
 
 /// The plugin's executable for each platform.
 pub(super) type Executables = BTreeMap<Platform, Vec<u8>>;
@@ -57,8 +55,8 @@ pub(super) fn check_image(name: &str, executable: &[u8], image: &str) -> Result<
         executable
             .windows(image.len())
             .any(|bytes| bytes == image.as_bytes()),
-        "{name} would print control plane manifests with another image than this release's. Build it with \
-         {IMAGE_VARIABLE}={image}"
+        "{name} would not install this release. Build it with \
+         {RELEASED_IMAGE_VARIABLE}={image}"
     );
     Ok(())
 }
@@ -157,7 +155,9 @@ mod tests {
         ] {
             let error = read_for(image, "image", &["kubectl-ferrolb-darwin-arm64"]).unwrap_err();
             assert!(
-                error.to_string().ends_with(&format!("{IMAGE_VARIABLE}={image}")),
+                error
+                    .to_string()
+                    .ends_with(&format!("{RELEASED_IMAGE_VARIABLE}={image}")),
                 "{error}"
             );
         }
@@ -165,13 +165,13 @@ mod tests {
 
     #[test]
     fn the_workflow_sets_the_variable_that_the_plugin_reads() {
-        let plugin = include_str!("../../../../plugin/src/args/control_plane.rs");
-        assert!(plugin.contains(&format!("option_env!({IMAGE_VARIABLE:?})")));
+        let plugin = include_str!("../../../../plugin/src/release.rs");
+        assert!(plugin.contains(&format!("option_env!({RELEASED_IMAGE_VARIABLE:?})")));
         let [registry, version] =
             ["registry", "version"].map(|it| format!("${{{{ needs.version.outputs.{it} }}}}"));
         let image = crate::packaging::image::reference(&registry, "ferrolb-speaker", &version);
         let workflow = include_str!("../../../../.github/workflows/release.yaml");
-        assert!(workflow.contains(&format!("{IMAGE_VARIABLE}: {image}")));
+        assert!(workflow.contains(&format!("{RELEASED_IMAGE_VARIABLE}: {image}")));
     }
 
     #[test]

@@ -95,11 +95,11 @@ fn runbook_links_follow_the_release_or_the_value() -> Result<()> {
     in_directory("runbooks", |directory| {
         copy_chart(directory)?;
         let path = format!("{directory}/Chart.yaml");
-        let metadata = fs::read_to_string(&path)?;
-        let tag = format!(
-            "https://github.com/me/ferrolb/blob/v{}/",
-            env!("CARGO_PKG_VERSION")
-        );
+        let source = fs::read_to_string(&path)?;
+        let without_home = source.lines().filter(|line| !line.starts_with("home:"));
+        let unpublished = String::from_iter(without_home.map(|line| format!("{line}\n")));
+        let metadata = format!("{unpublished}home: https://github.com/Me/lb\n");
+        let tag = format!("https://github.com/Me/lb/blob/v{}/", env!("CARGO_PKG_VERSION"));
         let build = metadata.replace(env!("CARGO_PKG_VERSION"), "0.7.0-build.20270102173000");
         for (metadata, registry, value, base) in [
             (&metadata, "ghcr.io/me", "", tag.as_str()),
@@ -109,7 +109,8 @@ fn runbook_links_follow_the_release_or_the_value() -> Result<()> {
                 "https://example.org/lb/",
                 "https://example.org/lb/",
             ),
-            (&metadata, "registry.example/me", "", ""),
+            (&metadata, "\"\"", "", ""),
+            (&unpublished, "ghcr.io/me", "", ""),
             (&build, "ghcr.io/me", "", ""),
         ] {
             fs::write(
@@ -122,6 +123,10 @@ fn runbook_links_follow_the_release_or_the_value() -> Result<()> {
                 rules["spec"]["groups"][0]["rules"][0]["annotations"]["runbook_url"],
                 format!("{base}docs/monitoring.md#ferrolbaddressnotannounced")
             );
+            if value.is_empty() {
+                let notes = helm(&["install", "ferrolb", directory, "--dry-run=client"])?;
+                assert!(notes.contains(&format!(" see {base}docs/bgp.md")), "{notes}");
+            }
         }
         Ok(())
     })
