@@ -154,9 +154,8 @@ speaker:
   nodeSelector: {}
   # By default, speakers tolerate all taints, like kube-proxy.
   tolerations: [{operator: Exists}]
-  # Failover time after a node fails: auto (175 ms, but longer if the node may only be slow and a move would break
-  # connections), rapid (53 ms, for wired networks), fast (175 ms), balanced (700 ms, for lossy networks) or
-  # relaxed (3.5 s, for slow links). rapid also shortens datapath.probeIntervalMs.
+  # How soon peers take over from a silent node: auto, rapid (wired networks), fast, balanced (lossy networks) or
+  # relaxed (slow links). rapid also shortens datapath.probeIntervalMs. The times are in docs/failover.md.
   failoverProfile: auto
   # Maximum gratuitous ARP and unsolicited NA packets per second per interface. Some switches disable a port
   # above 15 ARP packets per second. Higher values speed up the failover of thousands of addresses.
