@@ -9,19 +9,25 @@ use crate::chart;
 
 /// The path and text of every page.
 fn pages() -> Result<Vec<(PathBuf, String)>> {
-    let (mut pages, mut directories) = (Vec::new(), vec![chart::source()]);
+    files(&["md"])
+}
+
+/// The path and text of every file of the source tree that has one of these extensions.
+fn files(extensions: &[&str]) -> Result<Vec<(PathBuf, String)>> {
+    let (mut files, mut directories) = (Vec::new(), vec![chart::source()]);
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(directory)? {
             let path = entry?.path();
-            if path.extension().is_some_and(|extension| extension == "md") {
+            let extension = path.extension().unwrap_or_default();
+            if extensions.iter().any(|wanted| extension == *wanted) {
                 let text = fs::read_to_string(&path)?;
-                pages.push((path, text));
+                files.push((path, text));
             } else if path.is_dir() && !path.ends_with("target") && !path.ends_with(".git") {
                 directories.push(path);
             }
         }
     }
-    Ok(pages)
+    Ok(files)
 }
 
 /// Every `yaml` code block, with the path of its page.
@@ -64,6 +70,8 @@ fn blocks(text: &str, language: &str) -> impl Iterator<Item = String> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
 
     /// The fragment that GitHub generates for a heading.
@@ -82,6 +90,18 @@ mod tests {
         assert!(section.unwrap().contains("bridge-nf-call-iptables"));
     }
 
+    /// Fails unless the file exists, and has a heading for the fragment if that is not empty.
+    fn assert_resolves(target: &Path, fragment: &str, source: &str) {
+        assert!(target.exists(), "{source}: there is no such file");
+        if !fragment.is_empty() {
+            let text = fs::read_to_string(target).unwrap();
+            let prose = text.split("```").step_by(2);
+            let mut headings = prose.flat_map(str::lines).filter(|line| line.starts_with('#'));
+            let found = headings.any(|heading| anchor(heading) == fragment);
+            assert!(found, "{source}: there is no such heading");
+        }
+    }
+
     #[test]
     fn relative_links_resolve() {
         for (page, text) in pages().unwrap() {
@@ -92,15 +112,30 @@ mod tests {
                     "" => page.clone(),
                     _ => page.parent().unwrap().join(file),
                 };
-                assert!(target.exists(), "{}: no file for {link}", page.display());
-                if !fragment.is_empty() {
-                    let text = fs::read_to_string(target).unwrap();
-                    let prose = text.split("```").step_by(2);
-                    let mut headings = prose.flat_map(str::lines).filter(|line| line.starts_with('#'));
-                    let found = headings.any(|heading| anchor(heading) == fragment);
-                    assert!(found, "{}: no heading for {link}", page.display());
+                assert_resolves(&target, fragment, &format!("{link} in {}", page.display()));
+            }
+        }
+    }
+
+    /// Messages, alerts and comments name pages by their path, and so do the records of the releases.
+    #[test]
+    fn pages_that_the_code_names_exist() {
+        let mut count = 0;
+        for (file, text) in files(&["rs", "yaml", "json", "txt", "sh"]).unwrap() {
+            // Unit tests make pages up.
+            let code = text.split("mod tests {").next().unwrap();
+            let words = code.split(|c: char| !c.is_alphanumeric() && !"/.#-_".contains(c));
+            for word in words.filter(|word| word.starts_with("docs/")) {
+                let link = word.trim_end_matches('.');
+                let (page, fragment) = link.split_once('#').unwrap_or((link, ""));
+                let page = Path::new(page);
+                if page.extension().is_some_and(|extension| extension == "md") {
+                    let source = format!("{link} in {}", file.display());
+                    assert_resolves(&chart::source().join(page), fragment, &source);
+                    count += 1;
                 }
             }
         }
+        assert!(count > 50, "only {count} pages are named");
     }
 }
