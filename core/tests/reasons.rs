@@ -1,4 +1,4 @@
-//! Generates `docs/reasons.md` from the table of reasons, and fails if the page is out of date.
+//! Generates `docs/reasons.md` and its appendix from the table of reasons, and fails if a page is out of date.
 
 use std::path::Path;
 use std::{env, fs};
@@ -7,41 +7,60 @@ use ferrolb_core::reason::{Reason, Severity, TOPICS};
 
 const REGENERATE: &str = "UPDATE_DOCS=1 cargo test -p ferrolb-core --test reasons";
 
-fn page() -> String {
-    let mut page = format!(
-        "<!-- Generated from core/src/reason/table.rs by: {REGENERATE} -->\n\n# Reason codes\n\n\
-         Conditions, Events, logs, metrics and the plugin share these codes. An error makes the plugin exit with 1.\n\
-         The plugin raises or lowers a severity where it knows the effect on traffic. To start from a symptom, see\n\
-         [Troubleshooting](troubleshooting.md).\n"
-    );
-    for (title, intro, reasons) in TOPICS {
-        page += &format!("\n## {title}\n\n{intro}\n\n");
-        let is_informational = reasons.iter().all(|it| it.severity() == Severity::Info);
-        page += match is_informational {
-            true => "| Reason | Meaning |\n|---|---|\n",
-            false => "| Reason | Severity | Meaning and fix |\n|---|---|---|\n",
+/// The topic that goes to the appendix, because the commands explain these findings in place.
+const APPENDIX: &str = "Other commands";
+
+/// Released codes that nothing reports.
+const RETIRED: [Reason; 1] = [Reason::HopsAssumed];
+
+fn table(reasons: &[Reason]) -> String {
+    let is_informational = reasons.iter().all(|it| it.severity() == Severity::Info);
+    let mut table = String::from(match is_informational {
+        true => "| Reason | Meaning |\n|---|---|\n",
+        false => "| Reason | Severity | Meaning and fix |\n|---|---|---|\n",
+    });
+    for reason in reasons.iter().filter(|reason| !RETIRED.contains(reason)) {
+        let text = format!("{} {}", reason.meaning(), reason.fix()).replace('|', "\\|");
+        table += &match is_informational {
+            true => format!("| `{reason}` | {} |\n", text.trim()),
+            false => format!("| `{reason}` | {:?} | {} |\n", reason.severity(), text.trim()),
         };
-        for reason in *reasons {
-            let text = format!("{} {}", reason.meaning(), reason.fix()).replace('|', "\\|");
-            page += &match is_informational {
-                true => format!("| `{reason}` | {} |\n", text.trim()),
-                false => format!("| `{reason}` | {:?} | {} |\n", reason.severity(), text.trim()),
-            };
-        }
     }
-    page
+    table
 }
 
 #[test]
 fn page_is_up_to_date() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reasons.md");
+    let mut page = String::from(
+        "# Reason codes\n\n\
+         Conditions, Events, logs, metrics and the plugin share these codes. An error makes the plugin exit with 1.\n\
+         The plugin raises or lowers a severity where it knows the effect on traffic. To start from a symptom, see\n\
+         [Troubleshooting](troubleshooting.md).\n",
+    );
+    let mut appendix = String::from("# Findings of other commands\n");
+    for (title, intro, reasons) in TOPICS {
+        page += &format!("\n## {title}\n\n{intro}\n\n");
+        if *title == APPENDIX {
+            page += "The appendix [lists their codes](appendix/findings.md).\n";
+            appendix += &format!("\n{intro}\n\n{}", table(reasons));
+        } else {
+            page += &table(reasons);
+        }
+    }
+    check("docs/reasons.md", &page);
+    check("docs/appendix/findings.md", &appendix);
+}
+
+fn check(page: &str, content: &str) {
+    let expected = format!("<!-- Generated from core/src/reason/table.rs by: {REGENERATE} -->\n\n{content}");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page);
     if env::var_os("UPDATE_DOCS").is_some() {
-        fs::write(&path, page()).unwrap();
+        fs::write(&path, &expected).unwrap();
     }
     let text = fs::read_to_string(path).unwrap();
     assert!(
-        text.lines().eq(page().lines()),
-        "docs/reasons.md is out of date. Run: {REGENERATE}"
+        text.lines().eq(expected.lines()),
+        "{page} is out of date. Run: {REGENERATE}"
     );
 }
 

@@ -6,7 +6,6 @@ set -euo pipefail
 binaries=$1 tag=$2 lab=$3
 source=$binaries/source
 chart=$source/charts/ferrolb
-reference=$source/docs/reference.md
 
 # From the source tree and the binaries.
 for program in controller speaker proxy; do
@@ -33,7 +32,7 @@ for file in annotation datapath control_plane; do
   sed '/^mod tests {/q' "$source/crds/src/$file.rs" |
     grep -oP '"\K((status\.)?ferrolb\.|metallb\.|kube-vip\.|lbipam\.cilium\.|io\.cilium/)[^"]+'
 done > annotations.txt
-grep -oP '^\| `\Kferrolb_\w+' "$reference" > metrics.txt
+grep -oP '^\| `\Kferrolb_\w+' "$source/docs/appendix/metrics.md" > metrics.txt
 grep -oP '^ +"\K/[a-z/]+(?=" =>)' "$source/runtime/src/admin.rs" > routes.txt
 (
   cd "$source"
@@ -42,7 +41,7 @@ grep -oP '^ +"\K/[a-z/]+(?=" =>)' "$source/runtime/src/admin.rs" > routes.txt
     runtime/src/error.rs speaker/src/socket.rs
   grep -oP 'Outcome::.* => "\K\w+' controller/src/metrics.rs | sed 's/^/Outcome /'
   sed -n '/^pub enum Fallback/,/^}/p' crds/src/datapath.rs | grep -oP '^    \K[A-Z]\w+' | sed 's/^/Fallback /'
-  grep -oP '(^\| |^|, )`\K[A-Z]\w+(?=`( \||[,.]))' docs/reasons.md | sed 's/^/Code /'
+  grep -hoP '(^\| |^|, )`\K[A-Z]\w+(?=`( \||[,.]))' docs/reasons.md docs/appendix/findings.md | sed 's/^/Code /'
 ) | sort -u > reasons.txt
 
 # From a running installation.

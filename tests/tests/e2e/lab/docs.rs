@@ -19,9 +19,9 @@ const REGENERATE: &str = "UPDATE_DOCS=1 cargo xtask test is_up_to_date";
 
 #[test]
 fn reference_is_up_to_date() -> Result<()> {
-    let mut parts = flags::lists()?;
-    parts.extend([("fields", fields::lists()?), ("metrics", metrics::table()?)]);
-    check("docs/reference.md", &parts)
+    check("docs/reference.md", &[("fields", fields::lists()?)])?;
+    check("docs/appendix/flags.md", &flags::lists()?)?;
+    check("docs/appendix/metrics.md", &[("metrics", metrics::table()?)])
 }
 
 #[test]

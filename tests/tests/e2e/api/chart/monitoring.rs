@@ -77,7 +77,7 @@ fn every_alert_fires_in_promtool_and_is_documented() -> Result<()> {
         ensure!(rules.contains(&link), "{name} does not link to its remedy");
     }
     // The tests supply their own series, so they would accept a misspelled metric.
-    let reference = fs::read_to_string(chart::source().join("docs/reference.md"))?;
+    let reference = fs::read_to_string(chart::source().join("docs/appendix/metrics.md"))?;
     let queries = rules + &fs::read_to_string(chart::directory().join("files/dashboard.json"))?;
     let words = queries.split(|c: char| !c.is_alphanumeric() && c != '_');
     for metric in words.filter(|word| word.starts_with("ferrolb_")) {
