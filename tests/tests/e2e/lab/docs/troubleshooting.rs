@@ -1,6 +1,6 @@
 //! Generates the plugin's output in `docs/troubleshooting.md` from a running cluster.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use ferrolb_tests::lab::{Lab, VIPS, WEB, eventually};
 use ferrolb_tests::timeouts::RECONCILE;
 use serde_json::json;
@@ -8,6 +8,9 @@ use serde_json::json;
 use super::check;
 use crate::plugin::Plugin;
 use crate::tenant::Tenant;
+
+/// The characters that fit into a code block of the site without scrolling.
+const WIDTH: usize = 84;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn output_is_up_to_date() -> Result<()> {
@@ -27,43 +30,56 @@ async fn output_is_up_to_date() -> Result<()> {
     lab.start_serving(&VIPS[..1], &["--failover-profile=relaxed"])
         .await?;
     let settled = ["no fault in ARP or TCP", "Ping:", "n2 Candidate"];
-    let explain = transcript(&plugin, "explain web", 0, &settled).await?;
+    check_output(&plugin, "explain web", 0, &settled).await?;
 
-    tenant
-        .service("wiki", json!({"spec": {"selector": {"app": "wkii"}}}))
-        .await?;
-    lab.wait_addresses("wiki", 1).await?;
+    let typo = json!({"spec": {"selector": {"app": "wkii"}}});
+    tenant.service("wiki", typo).await?;
     lab.wait_owner("192.0.2.201".parse()?, None).await?;
-    let request = json!({"ferrolb.io/load-balancer-ips": "192.0.2.53"});
-    tenant
-        .service("dns", json!({"metadata": {"annotations": request}}))
-        .await?;
-    tenant.is_refused("dns", "AddressNotInPool").await?;
-    let doctor = transcript(&plugin, "doctor", 1, &["(NoEndpoints)"]).await?;
-
-    check(
-        "docs/troubleshooting.md",
-        &[("explain", explain), ("doctor", doctor)],
-    )
+    let outside_pool = json!({
+        "metadata": {"annotations": {"ferrolb.io/load-balancer-ips": "192.0.2.80"}},
+        "spec": {"selector": {"app": WEB}},
+    });
+    tenant.service("blog", outside_pool).await?;
+    tenant.is_refused("blog", "AddressNotInPool").await?;
+    check_output(&plugin, "doctor", 1, &["(NoEndpoints)", "(CheckSkipped)"]).await
 }
 
-/// A code block with the command and its output, once that has the exit code and all the texts.
-async fn transcript(plugin: &Plugin, command: &str, code: i32, texts: &[&str]) -> Result<String> {
-    let ran = eventually(RECONCILE, "the output is complete", async || {
-        plugin.expect(command, code, texts)
+/// Compares the page's part for a command with its output, which is complete once it has all the texts.
+async fn check_output(plugin: &Plugin, command: &str, code: i32, texts: &[&str]) -> Result<()> {
+    eventually(RECONCILE, "the page has the output", async || {
+        let printed = plugin.expect(command, code, texts)?.stdout;
+        let output = without_chart_warnings(&printed);
+        let block = format!("```text\n$ kubectl ferrolb {command}\n{output}\n```\n");
+        check("docs/troubleshooting.md", &[(command, block)]).context(output)
     })
-    .await?;
-    let mut output = String::new();
-    let mut lines = ran.stdout.lines();
+    .await
+}
+
+/// The lab runs FerroLB without the chart, so this leaves out the warnings about that, and their fixes.
+fn without_chart_warnings(printed: &str) -> String {
+    let mut kept = Vec::new();
+    let mut lines = printed.lines();
     while let Some(line) = lines.next() {
-        // The lab runs FerroLB without the chart, so leave out that warning and its fix.
         if line.contains("(NotInstalled)") {
             lines.next();
         } else {
-            output += line;
-            output += "\n";
+            kept.push(wrapped(line));
         }
     }
-    let output = output.trim();
-    Ok(format!("```text\n$ kubectl ferrolb {command}\n{output}\n```\n"))
+    kept.join("\n").trim().to_owned()
+}
+
+/// Breaks a long line between words, and indents the rest.
+fn wrapped(line: &str) -> String {
+    let mut lines = Vec::new();
+    let mut current = String::new();
+    for word in line.split_inclusive(' ') {
+        if current.len() + word.len() > WIDTH {
+            lines.push(current.trim_end().to_owned());
+            current = " ".repeat(6);
+        }
+        current += word;
+    }
+    lines.push(current);
+    lines.join("\n")
 }
