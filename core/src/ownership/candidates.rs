@@ -67,14 +67,39 @@ struct Fitness {
     is_routed: bool,
 }
 
-/// What an eligible node lacks and a peer has.
+/// Why this node is not a candidate for a VIP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Disqualification {
+    /// It may not announce the VIP.
+    Ineligible(Withheld),
+    /// It is eligible, but a peer is fitter.
+    LessFit(Shortfall),
+}
+
+/// The first criterion in which a peer is fitter than this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shortfall {
+    /// This node lacks the VIP's subnet, or is cut off from that network.
     Network,
+    /// The address check has failed through this node.
     Check,
+    /// This node fails its health check.
     Proxy,
     DefaultRoute,
     NotReady,
+}
+
+impl Disqualification {
+    /// The reason to publish. [`Withheld`] is a released enum that cannot gain variants, so several shortfalls share
+    /// one. The election therefore never decides by the result.
+    pub(crate) const fn reason(self) -> Withheld {
+        match self {
+            Self::Ineligible(reason) => reason,
+            Self::LessFit(Shortfall::Network | Shortfall::DefaultRoute) => Withheld::NoInterface,
+            Self::LessFit(Shortfall::Check | Shortfall::Proxy) => Withheld::ProxyUnhealthy,
+            Self::LessFit(Shortfall::NotReady) => Withheld::NodeNotReady,
+        }
+    }
 }
 
 const BEST: Fitness = Fitness {
@@ -247,24 +272,17 @@ impl<'a> Candidates<'a> {
     }
 
     /// The interfaces on which this node would announce a VIP, or why it is not a candidate.
-    pub(crate) fn local_interfaces(self, vip: IpAddr) -> Result<SmallSet<IfIndex>, Withheld> {
-        let interfaces = self.local_eligibility(vip)?;
-        self.local_weakness(vip).map_or(Ok(interfaces), Err)
-    }
-
-    /// Why this node loses the comparison with its peers, whether it is eligible or not.
-    fn local_weakness(self, vip: IpAddr) -> Option<Withheld> {
-        // `Withheld` is a released enum that cannot gain variants, so two shortfalls borrow another's reason. A missing
-        // default route is reported as `NoInterface`. Any failed address check is reported as `ProxyUnhealthy`, even if
-        // ARP failed and the proxy is fine.
-        match self.local_shortfall(vip)? {
-            Shortfall::Network | Shortfall::DefaultRoute => Some(Withheld::NoInterface),
-            Shortfall::Check | Shortfall::Proxy => Some(Withheld::ProxyUnhealthy),
-            Shortfall::NotReady => Some(Withheld::NodeNotReady),
+    pub(crate) fn local_interfaces(self, vip: IpAddr) -> Result<SmallSet<IfIndex>, Disqualification> {
+        let interfaces = self
+            .local_eligibility(vip)
+            .map_err(Disqualification::Ineligible)?;
+        match self.local_shortfall(vip) {
+            Some(shortfall) => Err(Disqualification::LessFit(shortfall)),
+            None => Ok(interfaces),
         }
     }
 
-    /// Why this node is no candidate although it is eligible; `None` if it is a candidate.
+    /// Why this node loses the comparison with its peers, whether it is eligible or not.
     pub(crate) fn local_shortfall(self, vip: IpAddr) -> Option<Shortfall> {
         self.shortfall(vip, self.local_fitness(vip))
     }

@@ -114,8 +114,8 @@ impl Planner {
             return Some(Withheld::NotSynced);
         }
         // Check that this node is a candidate. `for_owner_if` applies the more lenient rules for a current owner.
-        if let Err(withheld) = candidates.for_owner_if(vips.is_owned(vip)).local_interfaces(vip) {
-            return Some(withheld);
+        if let Err(cause) = candidates.for_owner_if(vips.is_owned(vip)).local_interfaces(vip) {
+            return Some(cause.reason());
         }
         if let Some(owned) = vips.owned(vip) {
             // Before a VIP's first announcement, its owner probes for another host that uses the address.

@@ -34,7 +34,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::Ownership;
-use super::candidates::Candidates;
+use super::candidates::{Candidates, Disqualification};
 use super::conflict::{Conflicts, Context, Reaction};
 use super::election::gain::{self, Decision};
 use super::election::handover::{self, Answer, Recovery};
@@ -48,7 +48,7 @@ use super::vip::owned::{Handover, Term};
 use super::wire::message::{Message, Offer, Refusal};
 use crate::k8s::node::NodeName;
 use crate::placement::interfaces::one_per_lan;
-use crate::reason::{MoveReason, Reason, Withheld};
+use crate::reason::{MoveReason, Reason};
 use crate::time::Time;
 
 /// How many VIPs are reconciled before returning to the driver. They take a few milliseconds, during which gossip waits.
@@ -294,7 +294,7 @@ impl Ownership {
     }
 
     /// Queues the handover of an owned VIP for which this node is no longer a candidate, unless clients would only lose.
-    fn review_lost_candidacy(&mut self, now: Time, vip: IpAddr, cause: Withheld) {
+    fn review_lost_candidacy(&mut self, now: Time, vip: IpAddr, cause: Disqualification) {
         let candidates = Candidates::new(&self.cluster, &self.peers, &self.lifecycle).for_owner();
         let cluster = candidates.cluster_state();
         let Some(owned) = self.vips.owned_mut(vip) else {
@@ -305,17 +305,18 @@ impl Ownership {
             .retain(|index| cluster.interfaces.iter().any(|link| link.index == *index));
         update_hold_down(now, owned, None);
 
-        let (destination, until) = match gain::weigh_move(now, vip, owned, &self.waits, candidates) {
+        let decision = gain::weigh_move(now, vip, cause, owned, &self.waits, candidates);
+        let (destination, until) = match decision {
             Decision::Move => (None, Some(now)),
             Decision::Stay { destination } => {
                 self.preflights.cancel(vip);
                 (destination, None)
             }
-            Decision::Delay { destination } => (
+            Decision::AwaitEviction { destination } => (
                 Some(destination),
                 Some(self.preflights.await_eviction(now, vip, destination)),
             ),
-            Decision::Try { destination } => (
+            Decision::AwaitPod { destination } => (
                 Some(destination),
                 Some(self.preflights.await_pod(now, vip, destination)),
             ),

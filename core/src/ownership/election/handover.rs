@@ -20,7 +20,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use crate::k8s::node::NodeName;
-use crate::ownership::candidates::Candidates;
+use crate::ownership::candidates::{Candidates, Disqualification};
 use crate::ownership::cluster::pod_view::POD_CHANGE;
 use crate::ownership::outbox::Outbox;
 use crate::ownership::peers::Peers;
@@ -156,14 +156,16 @@ impl Handovers {
     }
 
     /// Queues a move because this node is not a candidate. It keeps answering on the interfaces that remain.
-    pub(crate) fn evacuate(&mut self, vip: IpAddr, owned: &mut Owned, cause: Withheld) {
+    pub(crate) fn evacuate(&mut self, vip: IpAddr, owned: &mut Owned, cause: Disqualification) {
+        use Disqualification::{Ineligible, LessFit};
+
         let reason = match cause {
             // An invalid selector rules out every node, so the owner keeps the VIP while it can answer.
-            Withheld::InvalidSelector if !owned.interfaces.is_empty() => return,
-            Withheld::Draining => MoveReason::Leave,
-            Withheld::NodeExcluded | Withheld::NodeDrained => MoveReason::Drain,
-            Withheld::NoHolder => MoveReason::Gone,
-            _ => MoveReason::Ineligible,
+            Ineligible(Withheld::InvalidSelector) if !owned.interfaces.is_empty() => return,
+            Ineligible(Withheld::Draining) => MoveReason::Leave,
+            Ineligible(Withheld::NodeExcluded | Withheld::NodeDrained) => MoveReason::Drain,
+            Ineligible(Withheld::NoHolder) => MoveReason::Gone,
+            Ineligible(_) | LessFit(_) => MoveReason::Ineligible,
         };
         self.set_wanted(vip, owned, Some(reason));
     }

@@ -11,10 +11,10 @@
 use std::net::IpAddr;
 
 use crate::ownership::Ownership;
-use crate::ownership::candidates::Candidates;
+use crate::ownership::candidates::{Candidates, Disqualification, Shortfall};
 use crate::ownership::election::isolation::PhaseEnd;
 use crate::ownership::vip::owned::Owned;
-use crate::reason::{MoveReason, Withheld};
+use crate::reason::MoveReason;
 use crate::time::Time;
 
 impl Ownership {
@@ -161,7 +161,7 @@ impl Ownership {
                 && self.waits.keeps_across_restart(vip, candidates)
                 && matches!(
                     candidates.local_interfaces(vip),
-                    Ok(_) | Err(Withheld::NodeNotReady)
+                    Ok(_) | Err(Disqualification::LessFit(Shortfall::NotReady))
                 )
             {
                 self.transitions().release(vip, MoveReason::Leave);

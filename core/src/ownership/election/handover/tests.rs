@@ -109,8 +109,16 @@ fn evacuates_unless_only_a_selector_is_invalid() {
     let scene = Scene::new();
     let mut owned = scene.mk_owned();
     let mut handovers = Handovers::default();
-    handovers.evacuate(VIP, &mut owned, Withheld::InvalidSelector);
+    handovers.evacuate(
+        VIP,
+        &mut owned,
+        Disqualification::Ineligible(Withheld::InvalidSelector),
+    );
     assert!(matches!(owned.handover, Handover::None));
-    handovers.evacuate(VIP, &mut owned, Withheld::NodeDrained);
+    handovers.evacuate(
+        VIP,
+        &mut owned,
+        Disqualification::Ineligible(Withheld::NodeDrained),
+    );
     assert!(matches!(owned.handover, Handover::Queued(MoveReason::Drain)));
 }
