@@ -116,7 +116,7 @@ impl Entry {
         if reason != layer2 {
             reason.as_str().clone_into(&mut condition.reason);
             condition.message = format!(
-                "The nodes with a BGP session have the obstacle {}. On layer 2, {}",
+                "The nodes with a BGP session are ineligible ({}). On layer 2, {}",
                 condition.reason, condition.message
             );
         }
