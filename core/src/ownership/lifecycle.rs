@@ -10,7 +10,8 @@
 //!
 //! The wait has two limits. If some peer is already synced, this is a *warm* start, and the wait ends at most 1 s
 //! after that peer was found. Otherwise the whole cluster is starting *cold*. The speaker then waits up to 3 s for
-//! the speaker of every Ready Node, so that the fastest does not take every VIP.
+//! the speaker of every Ready Node, so that the fastest does not take every VIP. A NotReady Node is probably down, but
+//! may still own VIPs, so its speaker gets the 175 ms that a first answer can take.
 //!
 //! **Stall.** Peers may have taken over while this process did not run. It announces and takes nothing, and refuses
 //! offers, until it has read its backlog and every live peer has confirmed its records, or 1 s has passed.
@@ -46,6 +47,8 @@ struct Startup {
     /// The end of the 3 s wait for all speakers. It is set once the cluster state is complete, because peers cannot be
     /// found before the Nodes are known.
     cold_deadline: Option<Time>,
+    /// By when every running speaker has answered this one. It is set together with `cold_deadline`.
+    answers_due: Option<Time>,
     /// The end of the 1 s wait for the peers' records. It is set when the first synced peer is found.
     warm_deadline: Option<Time>,
     /// The time after which `extend_startup` has no effect: ten minutes after its first call.
@@ -126,10 +129,16 @@ impl Lifecycle {
         let startup = &mut self.startup;
         let timing = timers.timing();
         startup.cold_deadline.get_or_insert(now + timing.cold_start);
+        startup.answers_due.get_or_insert(now + timing.digest_timeout());
         if peers.ready().next().is_some() {
             startup.warm_deadline.get_or_insert(now + timing.sync);
         }
         timers.set(Timer::Startup, startup.deadline());
+    }
+
+    /// By when every running speaker has answered this one; `None` once that time has passed.
+    pub(crate) fn answers_due(&self, now: Time) -> Option<Time> {
+        self.startup.answers_due.filter(|due| now < *due)
     }
 
     pub(crate) fn finish_startup(&mut self, now: Time, timers: &mut Timers) {

@@ -13,6 +13,7 @@ use std::net::IpAddr;
 use crate::ownership::Ownership;
 use crate::ownership::candidates::{Candidates, Disqualification, Shortfall};
 use crate::ownership::election::isolation::PhaseEnd;
+use crate::ownership::timers::Timer;
 use crate::ownership::vip::owned::Owned;
 use crate::reason::MoveReason;
 use crate::time::Time;
@@ -38,7 +39,11 @@ impl Ownership {
         if !self.is_synced() && self.cluster_state().complete {
             self.lifecycle.await_peers(now, &self.peers, &mut self.timers);
             if self.awaited().is_empty() && !self.is_listing_for_first_election() {
-                self.finish_startup(now);
+                match self.lifecycle.answers_due(now) {
+                    // The Nodes that remain are NotReady. One whose speaker runs may own VIPs.
+                    Some(due) if self.has_unheard_node() => self.timers.set(Timer::Startup, due),
+                    _ => self.finish_startup(now),
+                }
             }
         }
         // The wait after a stall.
@@ -52,6 +57,11 @@ impl Ownership {
         {
             self.end_rejoin_phase(now, PhaseEnd::AllRecordsArrived);
         }
+    }
+
+    fn has_unheard_node(&self) -> bool {
+        let mut nodes = self.cluster_state().nodes.keys();
+        nodes.any(|node| node != self.peers.local() && !self.peers.is_live(node))
     }
 
     /// Whether startup must go on so that this node gets its share of the VIPs in the first election.

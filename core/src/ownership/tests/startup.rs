@@ -154,6 +154,40 @@ fn a_cold_start_waits_three_seconds_at_most() {
     assert_eq!(group.announcers(vip(0)), ["n1"]);
 }
 
+/// A cluster of two, in which n1 restarts while n2 is NotReady.
+fn restart_beside_not_ready_node() -> Group {
+    let mut group = Group::settled(&["n1", "n2"], 2);
+    group.kill_and_mark_down("n1");
+    group.cluster.nodes.get_mut("n2").unwrap().ready = false;
+    group.sync("n2");
+    group.run(millis(1_000));
+    group.cut("n1", "n2");
+    group.boot("n1", 2);
+    group.sync("n1");
+    group
+}
+
+#[test]
+fn takes_nothing_from_a_not_ready_owner_that_answers_promptly() {
+    let mut group = restart_beside_not_ready_node();
+    group.run(millis(100));
+    assert_eq!(group.shares(), [0, 2]);
+    group.heal();
+    group.meet();
+    group.run(millis(2_000));
+    assert!(group.machine("n1").is_synced());
+    assert_eq!(group.shares(), [0, 2], "{:#?}", group.moves);
+}
+
+#[test]
+fn a_silent_not_ready_node_delays_the_startup_by_175_ms() {
+    let mut group = restart_beside_not_ready_node();
+    group.run(millis(174));
+    assert!(!group.machine("n1").is_synced());
+    group.run(millis(1));
+    assert!(group.machine("n1").is_synced());
+}
+
 #[test]
 fn resyncs_after_a_link_outage_before_taking_over() {
     let nodes = ["n1", "n2", "n3"];

@@ -141,8 +141,3 @@ fn a_not_ready_owner_releases_an_address_whose_only_target_stalls_during_the_off
 fn a_speaker_that_starts_alone_can_count_its_wait_from_the_end_of_its_startup() {
     expect_violation(200_417, ": O17: Outage");
 }
-
-#[test]
-fn a_restart_after_a_blocked_port_can_move_a_working_address() {
-    expect_violation(400_063, ": O16: needless Move");
-}
