@@ -19,6 +19,7 @@ const DEFAULT_GOSSIP_SECRET: &str = "ferrolb-gossip";
 /// Allocates addresses from AddressPools to Services of type LoadBalancer.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "ferrolb-controller", version = VERSION)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Args {
     /// API server connection flags.
     #[command(flatten)]

@@ -36,6 +36,7 @@ const MAX_NAME: usize = 253 - 17;
 
 /// The contents of an Event.
 #[derive(Clone, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Report {
     /// The object that the Event is about.
     pub regarding: ObjectReference,

@@ -89,6 +89,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 pub type StateRequest = oneshot::Sender<Value>;
 
 /// The reconciler's configuration and channels.
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Reconciler<I = Input> {
     /// Allocator options that apply to all Services.
     pub options: Options,

@@ -46,6 +46,7 @@ struct PodCounts {
 }
 
 /// Monitors the speaker DaemonSet.
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Speakers {
     /// The API client.
     pub client: Client,

@@ -170,6 +170,7 @@ pub struct Allocator {
 
 /// Settings that apply to all Services.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Options {
     /// Adds `service.kubernetes.io/load-balancer-cleanup` to Services with addresses, so that these are
     /// released before the Service is deleted. If false, the finalizer is removed.
@@ -178,6 +179,7 @@ pub struct Options {
 
 /// Object counts, for metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Sizes {
     /// Known Services.
     pub services: usize,
@@ -193,6 +195,7 @@ pub struct Sizes {
 
 /// Cumulative work counters, for metrics. A busy loop is visible here first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Work {
     /// Allocation decisions.
     pub decisions: u64,

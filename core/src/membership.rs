@@ -91,6 +91,7 @@ const IDLE_SLACK: Duration = Duration::from_millis(80);
 
 /// The configuration of one boot of a speaker.
 #[derive(Clone, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Config {
     /// This node.
     pub name: NodeName,
@@ -108,6 +109,7 @@ pub struct Config {
 
 /// A datagram to send, or a membership event.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Output {
     /// Send a datagram.
     Send {

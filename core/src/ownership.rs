@@ -90,6 +90,7 @@ use crate::time::Time;
 
 /// The configuration of [`Ownership`].
 #[derive(Clone, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Config {
     /// This node.
     pub node: NodeName,

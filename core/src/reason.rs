@@ -47,6 +47,7 @@ subset! {
     ///
     /// Gossip encodes a variant as its position, so the order must not change.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+    #[expect(clippy::exhaustive_enums, reason = "released")]
     pub enum MoveReason {
         Unowned,
         NodeDown,
@@ -68,6 +69,7 @@ subset! {
 subset! {
     /// Why this node does not announce a VIP.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+    #[expect(clippy::exhaustive_enums, reason = "released")]
     pub enum Withheld {
         NoHolder,
         NoAdvertisement,
@@ -100,6 +102,7 @@ subset! {
 subset! {
     /// Why a check of a peer's VIP failed.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    #[expect(clippy::exhaustive_enums, reason = "released")]
     pub enum Unconfirmed {
         Unanswered,
         OtherNode,

@@ -125,6 +125,7 @@ pub struct Responder {
 
 /// The kernel's classification of a received frame: `PACKET_*` in packet(7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum PacketType {
     /// For this interface or one of its bond ports. On a passthru macvlan, this includes frames for other
     /// hosts.
@@ -141,6 +142,7 @@ pub enum PacketType {
 
 /// The outcome of handling a received frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Handled {
     /// A reply to send once.
     Reply(Frame),
@@ -161,6 +163,7 @@ pub enum Handled {
 
 /// Evidence that another host uses a VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ForeignClaim {
     /// The VIP.
     pub vip: IpAddr,

@@ -15,10 +15,12 @@ pub struct Time(Duration);
 
 /// Wall-clock time in whole seconds since the Unix epoch, as stored in Kubernetes objects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Timestamp(pub i64);
 
 /// Both clocks, read at one instant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Now {
     /// Monotonic time, for timers.
     pub time: Time,

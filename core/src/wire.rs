@@ -22,6 +22,7 @@ pub mod tcp;
 
 /// A frame to be sent, complete with its Ethernet header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Frame {
     /// An ARP reply, gratuitous ARP or a probe.
     Arp([u8; arp::FRAME_LENGTH]),
@@ -33,6 +34,7 @@ pub enum Frame {
 
 /// Why a received frame was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum DropReason {
     /// The frame is shorter than a header or than its declared length.
     Truncated,

@@ -39,6 +39,7 @@ const EPOCH_IS_MONOTONIC: &str = "!has(oldSelf.status) || !has(oldSelf.status.ep
     category = "ferrolb",
     status = "AddressClaimStatus",
     derive = "PartialEq",
+    attr = r#"expect(clippy::exhaustive_structs, reason = "released")"#,
     doc = "An allocated or reserved IP address, the Services that use it, and the node that announces it.",
     validation = Rule::new(NAME_IS_ADDRESS)
         .message(Message::Expression(
@@ -61,6 +62,7 @@ const EPOCH_IS_MONOTONIC: &str = "!has(oldSelf.status) || !has(oldSelf.status.ep
     printcolumn(name = "Not-Announced", type_ = "string", json_path = ".status.conditions[?(@.type==\"Announced\")].reason")
 )]
 #[serde(rename_all = "camelCase")]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct AddressClaimSpec {
     /// The IP address, in canonical form. Immutable.
     #[schemars(schema_with = "address_schema")]
@@ -111,6 +113,7 @@ pub struct AddressClaimSpec {
 
 /// Allocation state of an address.
 #[derive(JsonSchema, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ClaimState {
     /// The address is allocated to at least one Service.
     Held,
@@ -122,6 +125,7 @@ pub enum ClaimState {
 
 /// Namespace and name of a Service.
 #[derive(JsonSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ServiceReference {
     /// Namespace of the Service.
     pub namespace: String,
@@ -132,6 +136,7 @@ pub struct ServiceReference {
 /// A Service that the address is allocated to.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ClaimHolder {
     /// Namespace of the Service.
     pub namespace: String,
@@ -159,6 +164,7 @@ pub struct ClaimHolder {
 
 /// A Service port.
 #[derive(JsonSchema, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ClaimPort {
     /// Transport protocol of the port.
     pub protocol: ClaimProtocol,
@@ -170,6 +176,7 @@ pub struct ClaimPort {
 /// A transport protocol.
 #[derive(JsonSchema, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ClaimProtocol {
     /// TCP.
     Tcp,
@@ -181,6 +188,7 @@ pub enum ClaimProtocol {
 
 /// A Service's `externalTrafficPolicy`.
 #[derive(JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ClaimTrafficPolicy {
     /// Any node forwards to any endpoint.
     #[default]
@@ -192,6 +200,7 @@ pub enum ClaimTrafficPolicy {
 /// Announcement state of the address, as reported by the speakers.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct AddressClaimStatus {
     /// A counter that increases when the owner changes. It never decreases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -222,6 +231,7 @@ pub struct AddressClaimStatus {
 /// The node that announces an address.
 #[derive(JsonSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ClaimOwner {
     /// Name of the Node.
     pub node: String,
@@ -239,6 +249,7 @@ pub struct ClaimOwner {
 /// A change of owner.
 #[derive(JsonSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ClaimMove {
     /// The previous owner, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -27,6 +27,7 @@ pub use crate::pool::{
     category = "ferrolb",
     status = "AddressPoolStatus",
     derive = "PartialEq",
+    attr = r#"expect(clippy::exhaustive_structs, reason = "released")"#,
     doc = "A pool of addresses that FerroLB allocates to Services of type LoadBalancer.",
     validation = Rule::new("self.metadata.name.size() <= 63")
         .message(Message::Expression(
@@ -51,6 +52,7 @@ pub use crate::pool::{
     )
 )]
 #[serde(rename_all = "camelCase")]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct AddressPoolSpec {
     /// Addresses to allocate, in this order: IPv4 or IPv6 CIDRs, first-last ranges or single addresses.
     #[schemars(length(min = 1, max = 256))]
@@ -100,6 +102,7 @@ pub struct AddressPoolSpec {
 /// Restricts which Services can use a pool. Omitted or empty fields impose no restriction.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PoolAllocation {
     /// Pools with a lower value are tried first, and pools without a priority last. Ties are broken by
     /// name.
@@ -131,6 +134,7 @@ pub struct PoolAllocation {
 /// Nodes and interfaces that may announce a pool's addresses.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Layer2Advertisement {
     /// Name of the entry, unique within the pool. Defaults to "default", so at most one entry can omit
     /// it.
@@ -165,6 +169,7 @@ pub struct Layer2Advertisement {
 /// The state of the pool, as observed by the controller.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct AddressPoolStatus {
     /// Address counts by IP family and state.
     #[serde(default, skip_serializing_if = "Option::is_none")]

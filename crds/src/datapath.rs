@@ -61,6 +61,7 @@ pub fn is_enabled(annotations: &BTreeMap<String, String>) -> bool {
 /// Why new connections are left to kube-proxy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(tag = "reason", content = "detail")]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Fallback {
     /// The Service opted out with [`ANNOTATION`].
     Disabled,
@@ -86,6 +87,7 @@ pub enum Fallback {
 
 /// One proxy's state for one IP family.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum FamilyReport {
     /// The proxy steers nothing.
     Unavailable(Fallback),

@@ -26,6 +26,7 @@ const IS_RANGE: &str =
 /// A CIDR, a `first-last` range or a single address, unparsed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct AddressEntry(pub String);
 
 impl Deref for AddressEntry {

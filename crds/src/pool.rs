@@ -164,6 +164,7 @@ pub struct PoolAllocation {
 
 /// How address conflicts with other hosts are detected.
 #[derive(JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ConflictDetection {
     /// Probe with ARP or NDP.
     #[default]
@@ -174,6 +175,7 @@ pub enum ConflictDetection {
 
 /// Which Services with the same sharing key can share an address.
 #[derive(JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum PoolSharing {
     /// Services in the same namespace.
     #[default]
@@ -226,6 +228,7 @@ pub struct Layer2Advertisement {
 /// A weighted preference for a set of nodes.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PreferredNodes {
     /// Weight added to the score of each matching node.
     #[schemars(range(min = 1, max = 100), extend("format" = "int32"))]
@@ -279,6 +282,7 @@ pub struct PrefixStatus {
 
 /// Counts per family.
 #[derive(JsonSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PoolCapacity {
     /// IPv4 addresses.
     pub ipv4: FamilyCapacity,
@@ -288,6 +292,7 @@ pub struct PoolCapacity {
 
 /// Address counts of one IP family, capped at 2^63-1.
 #[derive(JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct FamilyCapacity {
     /// Sum of the assigned, reserved, quarantined and available addresses.
     pub total: i64,

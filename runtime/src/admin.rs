@@ -42,6 +42,7 @@ pub type StateSource = Arc<dyn Fn() -> BoxFuture<'static, Value> + Send + Sync>;
 
 /// The data behind the routes. Clones share it.
 #[derive(Clone)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Pages {
     /// Enables `/livez` and `/readyz`.
     pub readiness: Option<Readiness>,
@@ -56,6 +57,7 @@ pub struct Pages {
 #[error(
     "cannot listen on {address}: {source}; stop the process that uses the port, or choose another address with {flag}"
 )]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct BindError {
     /// The requested address.
     pub address: SocketAddr,

@@ -7,6 +7,7 @@ use clap::{Args, ValueEnum};
 
 /// API server connection flags.
 #[derive(Args, Clone, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ClientArgs {
     /// Kubeconfig file; defaults to the pod's ServiceAccount, then KUBECONFIG or ~/.kube/config
     #[arg(long, env = "FERROLB_KUBECONFIG", value_name = "FILE")]
@@ -24,6 +25,7 @@ pub struct ClientArgs {
 
 /// Logging flags.
 #[derive(Args, Clone, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LogArgs {
     /// Minimum log level (error, warn, info, debug, trace), or a list such as info,ferrolb_core=debug
     #[arg(long, env = "FERROLB_LOG_LEVEL", value_name = "LEVEL", default_value = "info")]
@@ -36,6 +38,7 @@ pub struct LogArgs {
 
 /// The log output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LogFormat {
     /// Human-readable text.
     Text,
@@ -45,6 +48,7 @@ pub enum LogFormat {
 
 /// Admin server flags. Each binary has its own default port.
 #[derive(Args, Clone, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct AdminArgs<const PORT: u16> {
     /// Address of the admin server: /livez, /readyz, /metrics, /debug/state
     #[arg(

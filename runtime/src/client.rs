@@ -30,6 +30,7 @@ pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A configuration error that retrying cannot fix.
 #[derive(Debug, Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ClientError {
     /// The file named by `--kubeconfig` cannot be used.
     #[error("--kubeconfig {}: {reason}", path.display())]

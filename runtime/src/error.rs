@@ -11,6 +11,7 @@ use crate::throttle::Throttled;
 /// A failed API request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{sentence}")]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ApiError {
     /// The category, used as a metric label and log field.
     pub reason: Reason,
@@ -22,6 +23,7 @@ pub struct ApiError {
 
 /// Why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Reason {
     /// No response: connection refused or reset, timeout, or TLS failure.
     Unreachable,

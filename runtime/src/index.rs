@@ -10,6 +10,7 @@ use kube::core::ObjectMeta;
 
 /// Namespace (empty for cluster-scoped objects) and name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ObjectKey {
     /// Empty for a cluster-scoped object.
     pub namespace: String,
@@ -19,6 +20,7 @@ pub struct ObjectKey {
 
 /// One change as a watch reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Change<V> {
     /// The object is new or has changed.
     Apply(ObjectKey, V),
@@ -37,6 +39,7 @@ pub enum Change<V> {
 
 /// An object that was added, changed or deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Difference<V> {
     /// The object's key. The index holds the new value.
     pub key: ObjectKey,

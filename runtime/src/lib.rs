@@ -25,6 +25,7 @@ pub mod memory;
 #[cfg(feature = "netfilter")]
 #[doc(hidden)]
 #[allow(missing_docs, reason = "the names are those of nftables")]
+#[allow(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 pub mod netfilter;
 pub mod parsed;
 // Not part of the stable API.

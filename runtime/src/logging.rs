@@ -65,6 +65,7 @@ impl<W: AsFd> io::Write for &LossyWriter<W> {
 
 /// Why logging could not be set up. Nothing was changed.
 #[derive(Debug, Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LoggingError {
     /// `--log-level` is invalid.
     #[error("--log-level {level}: {reason}; use error, warn, info, debug or trace")]

@@ -13,6 +13,7 @@ use serde_json::Value;
 
 /// The result of parsing one object.
 #[derive(Clone, Debug)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Parsed<K> {
     /// The object is valid.
     Whole(Box<K>),
@@ -22,6 +23,7 @@ pub enum Parsed<K> {
 
 /// An object that failed to parse.
 #[derive(Clone, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Unreadable {
     /// The readable part of the metadata.
     pub metadata: ObjectMeta,

@@ -18,6 +18,7 @@ pub struct Supervisor {
 
 /// A supervised task exited before shutdown.
 #[derive(Debug, Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum TaskError {
     /// The task returned `Ok`.
     #[error("the task \"{0}\" exited unexpectedly; this is a bug in FerroLB")]

@@ -35,6 +35,7 @@ pub struct Script {
 
 /// A scripted response.
 #[derive(Clone, Debug)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Answer {
     /// 200 and an object.
     Object(Value),
@@ -62,6 +63,7 @@ pub enum Answer {
 
 /// A recorded request.
 #[derive(Clone, Debug, PartialEq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Recorded {
     /// Verb and path without the query: `GET /api/v1/services`.
     pub line: String,

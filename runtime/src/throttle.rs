@@ -17,6 +17,7 @@ const MAX_DELAY: Duration = Duration::from_secs(10);
 /// The API server throttled the request, which had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("throttled by the API server")]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Throttled {
     /// The `Retry-After` header, if present.
     pub retry_after: Option<Duration>,

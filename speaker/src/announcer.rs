@@ -51,6 +51,7 @@ use metrics::FrameMetrics;
 
 /// The announcer's configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Settings {
     /// The rate limit and refresh interval of each interface.
     pub pacing: Pacing,
@@ -114,6 +115,7 @@ pub type ObservedHosts = BTreeMap<(IpAddr, IfIndex), Seen>;
 
 /// Observations of other hosts that use or resolve one VIP.
 #[derive(Clone, Debug, Default)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Seen {
     /// The hosts that use the VIP, and whether each replied to a probe.
     pub hosts: BTreeMap<MacAddress, bool>,

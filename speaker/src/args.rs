@@ -33,6 +33,7 @@ const INTERFACES: usize = 32;
     version = ferrolb_runtime::VERSION,
     after_help = "To announce the address of the Kubernetes API server, see `ferrolb-speaker control-plane --help`."
 )]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Args {
     /// Name of the Node object that this speaker runs on
     #[arg(long, env = "FERROLB_NODE_NAME", value_name = "NAME", value_parser = node_name)]
@@ -174,6 +175,7 @@ pub struct Peer {
 #[error(
     "not an address; write 192.0.2.1, 192.0.2.1:7979, 2001:db8::1 or [2001:db8::1]:7979 (names are not looked up)"
 )]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PeerError;
 
 impl Args {

@@ -60,6 +60,7 @@ pub struct Gossip {
 
 /// The outcome of sending a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Sent {
     /// The kernel accepted it.
     Yes,

@@ -53,6 +53,7 @@ const GROUPS: [MulticastGroup; 5] = [
 
 /// The usable interfaces of this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Interfaces {
     /// Up, with carrier, not dormant, Ethernet with ARP, not enslaved; ordered by index.
     pub usable: Vec<Interface>,

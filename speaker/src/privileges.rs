@@ -23,6 +23,7 @@ const CAP_NET_ADMIN: u32 = 12;
 
 /// The result of dropping privileges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Dropped {
     /// The process was root and is user 65534 now.
     Root,
@@ -32,6 +33,7 @@ pub enum Dropped {
 
 /// A failure to drop privileges. The process must exit, since they may be partly dropped.
 #[derive(Debug, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum DropError {
     /// Threads exist that would keep the privileges.
     #[error("privileges must be dropped before the first thread, but {0} threads exist")]

@@ -58,6 +58,7 @@ pub struct ProxyHealthUrl(Vec<Uri>);
 /// An invalid health endpoint URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not an http URL with a host; for kube-proxy use http://127.0.0.1:10256/healthz")]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ProxyHealthUrlError;
 
 impl ProxyHealthUrl {

@@ -54,6 +54,7 @@ pub struct SocketPool {
 
 /// What a socket receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Listen {
     /// ARP requests and replies.
     Arp,
@@ -81,6 +82,7 @@ pub struct PacketSocket {
 
 /// A frame that was received into the caller's buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Received {
     /// How many bytes of the buffer it fills.
     pub length: usize,
@@ -92,6 +94,7 @@ pub struct Received {
 
 /// A fatal failure to open the pool.
 #[derive(Debug, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum OpenError {
     /// The process may not open packet sockets.
     #[error(
@@ -115,6 +118,7 @@ pub enum OpenError {
 
 /// A retryable failure to acquire a socket. The interface does not answer meanwhile.
 #[derive(Debug, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum TakeError {
     /// Every socket is in use.
     #[error("all packet sockets are in use: raise --max-interfaces (speaker.maxInterfaces of the chart)")]
@@ -126,6 +130,7 @@ pub enum TakeError {
 
 /// The classification of a socket error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Failure {
     /// The interface is down or removed. Return the socket and take another when the interface is back.
     InterfaceGone,

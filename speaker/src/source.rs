@@ -140,6 +140,7 @@ pub(crate) struct SourcePorts {
 
 /// A snapshot of cluster state for the protocol thread.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ApiState {
     /// The state, without local interfaces.
     pub facts: ClusterState,

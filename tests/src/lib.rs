@@ -3,6 +3,9 @@
 //!
 //! The lab runs the upstream control plane, kube-proxy and kubelet, and FerroLB's real binaries, over kernel links.
 
+// This crate is not released, so its types may change freely.
+#![allow(clippy::exhaustive_enums, clippy::exhaustive_structs)]
+
 pub mod allocations;
 pub mod bench;
 pub mod bgp;

@@ -37,6 +37,7 @@ use crate::project::{self, Classes, KnownService};
 
 /// A change from one of the watches.
 #[derive(Debug)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Input {
     /// A Service changed.
     Service(Change<KnownService>),

@@ -22,6 +22,7 @@ pub struct CallId(pub(super) u64);
 /// A call to the API server. At most one is in flight per object. Payloads are in an `Arc`, because the allocator
 /// keeps them to compare with the response.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Call {
     /// Create the claim of `spec.address`, with the pool's label.
     CreateClaim(Arc<ClaimSpec>),
@@ -55,6 +56,7 @@ pub enum Call {
 
 /// One strategic-merge patch of `services/status`.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ServicePatch {
     /// The Service.
     pub key: ServiceKey,
@@ -75,6 +77,7 @@ pub struct ServicePatch {
 
 /// What a patch does to `service.kubernetes.io/load-balancer-cleanup`. Other finalizers stay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum FinalizerEdit {
     /// Leave it unchanged.
     #[default]
@@ -87,6 +90,7 @@ pub enum FinalizerEdit {
 
 /// One replacement of a pool's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PoolPatch {
     /// The pool.
     pub name: PoolName,
@@ -98,6 +102,7 @@ pub struct PoolPatch {
 
 /// The result of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Outcome {
     /// Success, with the response.
     Done(Box<Stored>),
@@ -117,6 +122,7 @@ pub enum Outcome {
 
 /// The response to a successful call.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Stored {
     /// A claim.
     Claim(Claim),

@@ -15,6 +15,7 @@ use crate::resources::request::Service;
 /// The driver may skip versions, and the allocator ignores duplicate and stale ones. The newest version
 /// must arrive eventually, because a write that hit a conflict waits for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Event {
     /// A Service was created or updated.
     ServiceApplied(Service),
@@ -48,6 +49,7 @@ pub enum Event {
 
 /// A Kubernetes Event to publish. Emitted only on transitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct KubernetesEvent {
     /// The object that it is about.
     pub regarding: Regarding,
@@ -61,6 +63,7 @@ pub struct KubernetesEvent {
 
 /// The object that an Event is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Regarding {
     /// A Service.
     Service {

@@ -6,6 +6,7 @@ use crate::time::Timestamp;
 ///
 /// Use [`Condition::says_same`] to compare conditions without their transition times.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Condition {
     /// True or False; FerroLB never writes Unknown.
     pub status: bool,

@@ -15,6 +15,7 @@ pub struct NodeName(Arc<str>);
 ///
 /// When a speaker restarts, its higher ID tells the peers that what the previous process gossiped is obsolete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Boot(pub u64);
 
 impl NodeName {

@@ -9,6 +9,7 @@ pub type Labels = BTreeMap<String, String>;
 
 /// A Kubernetes label selector: every requirement must hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Selector {
     /// The requirements; empty matches everything.
     pub requirements: Vec<Requirement>,
@@ -16,6 +17,7 @@ pub struct Selector {
 
 /// One requirement of a selector.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Requirement {
     /// The label has one of these values.
     In(String, BTreeSet<String>),

@@ -29,6 +29,7 @@ static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::default);
 
 /// A transport protocol of a Service port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Protocol {
     /// TCP.
     Tcp,
@@ -40,6 +41,7 @@ pub enum Protocol {
 
 /// One port that a Service listens on; unique per VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ServicePort {
     /// The protocol.
     pub protocol: Protocol,
@@ -49,6 +51,7 @@ pub struct ServicePort {
 
 /// `externalTrafficPolicy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum TrafficPolicy {
     /// Any node may forward to any endpoint; the client's address may be masqueraded.
     #[default]

@@ -65,6 +65,7 @@ const SEED_TIMEOUT: Duration = Duration::from_millis(25);
 
 /// The source or destination of a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Peer {
     /// A UDP socket.
     Socket(SocketAddr),
@@ -74,6 +75,7 @@ pub enum Peer {
 
 /// A host on one of this node's links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Neighbor {
     /// The link.
     pub interface: IfIndex,

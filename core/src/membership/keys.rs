@@ -36,6 +36,7 @@ pub(super) struct Key {
 
 /// An invalid key file, which an operator has to fix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum KeyError {
     /// There is no secret in it.
     #[error("it holds no secret; write one secret of at least {MIN_SECRET} characters on a line")]

@@ -8,6 +8,7 @@ use std::time::Duration;
 ///
 /// Members may use different profiles, since each heartbeat carries its interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum FailoverProfile {
     /// 50 ms; an owner is down 175 ms after its last datagram.
     #[default]
@@ -21,6 +22,7 @@ pub enum FailoverProfile {
 /// An unknown profile name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unknown profile; use fast, balanced or relaxed")]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct FailoverProfileError;
 
 impl FailoverProfile {

@@ -7,6 +7,7 @@ use crate::k8s::node::Boot;
 
 /// Why a datagram was dropped without effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Rejected {
     /// Shorter than the envelope.
     #[error("the datagram is too short")]

@@ -30,6 +30,7 @@ pub struct Member {
 
 /// Why a member went down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Departure {
     /// It announced its exit.
     Left,

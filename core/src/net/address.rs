@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// An address family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Family {
     /// IPv4.
     V4,

@@ -10,16 +10,19 @@ use crate::net::subnet;
 
 /// The kernel's interface index. Unlike the name, it never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct IfIndex(pub u32);
 
 /// A 48-bit link-layer address.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct MacAddress(pub [u8; 6]);
 
 /// One interface that frames can be sent on: up, with carrier, ARP-capable, not enslaved.
 ///
 /// The speaker's netlink module filters out all other links.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Interface {
     /// The interface index.
     pub index: IfIndex,
@@ -38,6 +41,7 @@ pub struct Interface {
 
 /// The known links of one node.
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Links<'a> {
     /// The links that can send frames.
     pub usable: &'a [Interface],

@@ -20,6 +20,7 @@ pub struct AddressRange {
 
 /// Why an entry is not a valid range.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum RangeError {
     /// The entry is blank.
     #[error("an entry is empty: write a CIDR, a first-last range or an address")]

@@ -11,6 +11,7 @@ use ipnet::IpNet;
 
 /// The role of an address that its subnet reserves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ReservedRole {
     /// The network address: the first of an IPv4 subnet.
     Network,

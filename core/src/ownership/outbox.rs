@@ -11,6 +11,7 @@ use crate::reason::{MoveReason, Unconfirmed};
 
 /// An action for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Effect {
     /// Sends a message, which may be lost.
     Send {
@@ -36,6 +37,7 @@ pub enum Effect {
 
 /// A change of ownership.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Move {
     /// The VIP.
     pub vip: IpAddr,

@@ -41,6 +41,7 @@ const NEIGHBOR_RETRANSMISSION: Duration = Duration::from_millis(1_200);
 
 /// A membership event about a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum MemberEvent {
     /// The peer is reachable.
     Up {

@@ -35,6 +35,7 @@ use crate::util::small::SmallSet;
 
 /// This node's view of one VIP, for `/debug/state`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct VipView {
     /// The VIP.
     pub vip: IpAddr,
@@ -51,6 +52,7 @@ pub struct VipView {
 /// The claim status that this node should write. The writer compares it with the actual status whenever
 /// [`Ownership::revision`] or the claim changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum DesiredStatus {
     /// Write this node as the owner.
     Own {
@@ -82,6 +84,7 @@ pub enum DesiredStatus {
 
 /// The owner in a claim's status.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct NamedOwner {
     /// The node.
     pub node: NodeName,

@@ -15,6 +15,7 @@ const MAX_DOUBLINGS: u32 = 3;
 
 /// Intervals and timeouts. Tests use the production defaults unless they say otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Timing {
     /// The interval between periodic digests. In a large cluster, each round covers only some peers.
     pub digest: Duration,

@@ -20,6 +20,7 @@ use crate::net::interface::{Interface, Links};
 
 /// All inputs of a speaker except gossip.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ClusterState {
     /// The initial lists of claims, pools and Nodes have completed.
     pub complete: bool,
@@ -48,6 +49,7 @@ pub struct ClusterState {
 
 /// The fields of a claim that affect ownership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ClaimInfo {
     /// `metadata.resourceVersion`, or 0 if it is not numeric. Used only to order views of the same claim.
     pub version: u64,
@@ -69,6 +71,7 @@ pub struct ClaimInfo {
 
 /// The fields of a holder that affect ownership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct HolderInfo {
     /// The Service.
     pub service: ServiceKey,
@@ -83,6 +86,7 @@ pub type Hosts = BTreeMap<NodeName, EndpointState>;
 
 /// The state of an endpoint, ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum EndpointState {
     /// Terminating but still serving, or published but not serving yet.
     Terminating,
@@ -94,6 +98,7 @@ pub enum EndpointState {
 
 /// One entry of a pool's `layer2` list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Advertisement {
     /// Its name, unique in the pool.
     pub name: String,
@@ -107,6 +112,7 @@ pub struct Advertisement {
 
 /// A weighted preference for a set of nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PreferredNodes {
     /// From 1 to 100. A node's score is the sum over all matching entries.
     pub weight: u32,
@@ -116,6 +122,7 @@ pub struct PreferredNodes {
 
 /// The fields of a Node that affect eligibility.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct NodeInfo {
     /// Its labels.
     pub labels: BTreeMap<String, String>,

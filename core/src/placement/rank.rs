@@ -23,6 +23,7 @@ pub struct Load {
 
 /// How strongly a node is preferred as a VIP's owner. Greater values rank first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Preference {
     /// The move-to annotation names this node.
     pub is_requested: bool,
@@ -32,6 +33,7 @@ pub struct Preference {
 
 /// The result of ranking the candidates for one VIP.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Rank {
     /// The first candidate.
     pub first: NodeName,

@@ -21,10 +21,12 @@ pub const LAST_SLOT: u8 = 8;
 /// A counter that increases when a VIP changes owner. It never decreases while any member or claim retains
 /// it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Epoch(pub u64);
 
 /// A node's assertion that it owns a VIP. The VIP is stored separately.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Record {
     /// The epoch at which the VIP was taken.
     pub epoch: Epoch,

@@ -25,10 +25,12 @@ use crate::reason::MoveReason;
 
 /// A change counter for state that one speaker instance publishes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Version(pub u64);
 
 /// A member's published state for one VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum RecordState {
     /// The member owns the VIP.
     Held {
@@ -58,6 +60,7 @@ pub(crate) const MOST_VIPS: usize = 100_000;
 
 /// One entry of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Entry {
     /// The VIP.
     pub vip: IpAddr,
@@ -71,6 +74,7 @@ pub struct Entry {
 
 /// The changes to a table in a range of versions. Entries that changed again later are omitted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Changes {
     /// The version before the range.
     pub after: Version,

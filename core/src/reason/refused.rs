@@ -8,6 +8,7 @@ use super::macros::subset;
 subset! {
     /// Why an allocation failed, as reported in conditions, Events and metrics.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+    #[expect(clippy::exhaustive_enums, reason = "released")]
     pub enum Refused {
         InvalidAddress,
         ConflictingRequest,
@@ -37,6 +38,7 @@ subset! {
 
 /// A reason code and a message that names the pools tried and the fix.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Refusal {
     /// The reason.
     pub reason: Refused,

@@ -17,6 +17,7 @@ use crate::time::Timestamp;
 
 /// A stored claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Claim {
     /// `metadata.uid`.
     pub uid: Uid,
@@ -35,6 +36,7 @@ pub struct Claim {
 
 /// A host outside the cluster uses the address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Conflict {
     /// Both the cluster and the host reply for the address.
     ForeignHost,
@@ -44,6 +46,7 @@ pub enum Conflict {
 
 /// The spec of a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ClaimSpec {
     /// The address; also the claim's name.
     pub address: IpAddr,
@@ -69,6 +72,7 @@ pub struct ClaimSpec {
 
 /// The allocation state of an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ClaimState {
     /// Services hold the address.
     Held,
@@ -80,6 +84,7 @@ pub enum ClaimState {
 
 /// One Service that holds an address.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Holder {
     /// The Service.
     pub service: ServiceKey,

@@ -29,6 +29,7 @@ pub struct PoolName(Arc<str>);
 
 /// A stored pool.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Pool {
     /// `metadata.name`.
     pub name: PoolName,
@@ -48,6 +49,7 @@ pub struct Pool {
 
 /// A pool's configuration, with defaults applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PoolSpec {
     /// The address entries, in allocation order.
     pub addresses: Vec<String>,
@@ -71,6 +73,7 @@ pub struct PoolSpec {
 
 /// Which Services with the same sharing key may share an address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Sharing {
     /// Services of one namespace.
     #[default]
@@ -81,6 +84,7 @@ pub enum Sharing {
 
 /// The status of a pool.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PoolStatus {
     /// IPv4 address counts.
     pub v4: Capacity,
@@ -94,6 +98,7 @@ pub struct PoolStatus {
 
 /// Address counts of one family. Each is capped at 2^63-1, the largest integer in a Kubernetes object.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Capacity {
     /// The sum of the other counts.
     pub total: i64,

@@ -17,6 +17,7 @@ use crate::util::quote::quote;
 
 /// A stored Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Service {
     /// Namespace and name.
     pub key: ServiceKey,
@@ -34,6 +35,7 @@ pub struct Service {
 
 /// The inputs of allocation, from the Service's spec and metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ServiceRequest {
     /// Whether FerroLB manages the Service.
     pub eligibility: Eligibility,
@@ -61,6 +63,7 @@ pub struct ServiceRequest {
 
 /// Whether FerroLB manages the Service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Eligibility {
     /// Of type LoadBalancer, and of a class that we handle.
     Eligible,
@@ -74,6 +77,7 @@ pub enum Eligibility {
 
 /// `spec.ipFamilyPolicy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum FamilyPolicy {
     /// One family.
     #[default]
@@ -86,6 +90,7 @@ pub enum FamilyPolicy {
 
 /// The addresses that a Service requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum AddressRequest {
     /// No specific address.
     #[default]
@@ -98,6 +103,7 @@ pub enum AddressRequest {
 
 /// The results of allocation that are recorded on the Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ServiceStatus {
     /// `status.loadBalancer.ingress`, in its order.
     pub ingress: Vec<Ingress>,
@@ -113,6 +119,7 @@ pub struct ServiceStatus {
 
 /// One entry of `status.loadBalancer.ingress`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Ingress {
     /// Its address, if it has one.
     pub address: Option<IpAddr>,

@@ -13,6 +13,7 @@ use crate::resources::request::ServiceRequest;
 
 /// The attributes of a Service that sharing depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct SharingSpec {
     /// Its sharing key. `None` disables sharing.
     pub key: Option<String>,
@@ -26,6 +27,7 @@ pub struct SharingSpec {
 
 /// Why a Service cannot share an address with a holder. Displayed as a suffix to the holder's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum SharingConflict {
     /// The Service has no sharing key.
     NotAsked,

@@ -64,6 +64,7 @@ const FRONT_OF_CLASS: Time = Time::ZERO;
 
 /// Configurable limits for announcements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Pacing {
     /// Maximum announcements and probes in any one second.
     pub rate: NonZeroU32,
@@ -74,6 +75,7 @@ pub struct Pacing {
 
 /// The kind of frame to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum FrameKind {
     /// The gratuitous ARP request.
     GratuitousRequest,
@@ -89,6 +91,7 @@ pub enum FrameKind {
 
 /// The priority of a VIP's first announcement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Urgency {
     /// Clients are using the VIP and have a stale MAC cached.
     InDemand,

@@ -20,6 +20,7 @@ const MAX_PROBED_PER_NODE: usize = 3;
 
 /// All announcements and probes of this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Plan {
     /// The VIPs to announce.
     pub announcements: BTreeMap<IpAddr, Announcement>,
@@ -38,6 +39,7 @@ pub struct Plan {
 
 /// Why this node probes a VIP that it does not announce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ProbePurpose {
     /// To detect a conflict before the first announcement.
     FirstUse,
@@ -47,6 +49,7 @@ pub enum ProbePurpose {
 
 /// The announcement of one VIP.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Announcement {
     /// The interfaces to announce on; never empty.
     pub interfaces: SmallSet<IfIndex>,
@@ -62,6 +65,7 @@ pub struct Announcement {
 
 /// Counters that trigger announcements of a VIP when they change. Their values have no meaning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct AnnounceTrigger {
     /// Starts a burst on all interfaces, after a takeover, a win over a competing owner or a healed
     /// partition.

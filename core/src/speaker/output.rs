@@ -16,6 +16,7 @@ use crate::responder::plan::Plan;
 
 /// A command that the driver completes before it polls for the next.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Output {
     /// Pass one queued datagram to [`Speaker::handle_datagram`](super::Speaker::handle_datagram), or do nothing
     /// if the sockets are empty.
@@ -61,6 +62,7 @@ pub enum Output {
 
 /// An event for logs and metrics. Ignoring it does not affect the protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Event {
     /// A peer joined or restarted.
     MemberUp(Member),

@@ -20,6 +20,7 @@ const FORMAT: [u8; 6] = [0x00, 0x01, 0x08, 0x00, 6, 4];
 
 /// A received ARP packet, or one to be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ArpPacket {
     /// Request or reply.
     pub operation: Operation,
@@ -35,6 +36,7 @@ pub struct ArpPacket {
 
 /// The ARP opcode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Operation {
     /// Requests the target's MAC address.
     Request,

@@ -21,6 +21,7 @@ const REQUEST: u8 = 3;
 
 /// An offer that a client has accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Lease {
     /// The requested address.
     pub address: Ipv4Addr,

@@ -24,6 +24,7 @@ const ETHER_TYPE_QINQ: u16 = 0x88a8;
 
 /// A received frame with a parsed header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct EthernetFrame<'a> {
     /// The destination address.
     pub destination: MacAddress,

@@ -22,6 +22,7 @@ pub(super) const NEXT_HEADER_ICMPV6: u8 = 58;
 
 /// A received packet with a complete ICMPv6 message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Icmpv6Datagram<'a> {
     /// The source address; unspecified during duplicate address detection.
     pub source: Ipv6Addr,

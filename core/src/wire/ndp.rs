@@ -37,6 +37,7 @@ const FLAG_OVERRIDE: u8 = 0x20;
 
 /// A received message that passed every check of RFC 4861 section 7.1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum NdpMessage {
     /// A request for the target's MAC address.
     Solicitation(Solicitation),
@@ -46,6 +47,7 @@ pub enum NdpMessage {
 
 /// A valid neighbor solicitation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Solicitation {
     /// The source address; unspecified during duplicate address detection.
     pub source: Ipv6Addr,
@@ -58,6 +60,7 @@ pub struct Solicitation {
 
 /// A valid neighbor advertisement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Advertisement {
     /// The advertised address.
     pub target: Ipv6Addr,

@@ -12,6 +12,7 @@ use crate::datapath::{self, Step};
 
 /// An annotation that has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Warning {
     /// The reason code.
     pub reason: &'static str,

@@ -22,6 +22,7 @@ use super::schema;
     plural = "bgpadvertisements",
     category = "ferrolb",
     derive = "PartialEq",
+    attr = r#"expect(clippy::exhaustive_structs, reason = "released")"#,
     doc = "Advertises the allocated addresses of pools to BGPPeers.",
     printcolumn(name = "Pools", type_ = "string", json_path = ".spec.pools"),
     printcolumn(name = "Peers", type_ = "string", json_path = ".spec.peers"),

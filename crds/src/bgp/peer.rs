@@ -23,6 +23,7 @@ use super::schema;
     plural = "bgppeers",
     category = "ferrolb",
     derive = "PartialEq",
+    attr = r#"expect(clippy::exhaustive_structs, reason = "released")"#,
     doc = "A router to which the nodes advertise addresses by BGP.",
     printcolumn(name = "Address", type_ = "string", json_path = ".spec.address"),
     printcolumn(name = "ASN", type_ = "integer", json_path = ".spec.asn"),

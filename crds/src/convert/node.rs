@@ -14,6 +14,7 @@ const OUT_OF_SERVICE_TAINT: &str = "node.kubernetes.io/out-of-service";
 
 /// Options for interpreting cordons and the exclude label.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct NodeRules {
     /// A cordoned Node counts as drained.
     pub drains_cordoned: bool,

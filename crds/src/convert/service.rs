@@ -36,6 +36,7 @@ pub const IP_MODE: &str = "VIP";
 
 /// The load balancer classes that the controller handles.
 #[derive(Clone, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Classes {
     /// Accepted values of `spec.loadBalancerClass`.
     pub handled: BTreeSet<String>,
@@ -45,6 +46,7 @@ pub struct Classes {
 
 /// A cached Service.
 #[derive(Clone, Debug, PartialEq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct KnownService {
     /// The allocator's view.
     pub service: Service,

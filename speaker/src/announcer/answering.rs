@@ -19,6 +19,7 @@ pub type Answering = BTreeMap<IpAddr, Answered>;
 
 /// One VIP that is answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Answered {
     /// The epoch at which this node owns the VIP. Each change of owner raises it.
     pub epoch: u64,

@@ -22,6 +22,7 @@ pub struct FrameMetrics {
 
 /// The counters of one interface.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct InterfaceCounters {
     /// The responder's counters.
     pub frames: Counters,

@@ -5,6 +5,7 @@ use crate::net::interface::MacAddress;
 
 /// A host that announced or answered for a VIP on the LAN.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ConflictingHost {
     /// The source address of its frames.
     pub mac: MacAddress,

@@ -7,6 +7,7 @@ const KIND: u8 = 0x7f;
 
 /// An optional message, sent like a [`Message`](super::message::Message). A receiver skips IDs that it does not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Extension<'a> {
     /// Identifies the format of `data`. IDs are listed in `docs/contributing/gossip.md` and never reused.
     pub id: u32,

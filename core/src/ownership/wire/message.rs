@@ -29,6 +29,7 @@ pub(crate) const BUDGET: usize = 1_100;
 
 /// A message between two speakers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Message {
     /// The versions published and received. Sent every 400 ms, and to acknowledge a push.
     Digest(Digest),
@@ -70,6 +71,7 @@ pub enum Message {
 
 /// The result of a failed check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Checked {
     /// The VIP.
     pub vip: IpAddr,
@@ -83,6 +85,7 @@ pub struct Checked {
 
 /// The versions that the sender has published and received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Digest {
     /// The sender's profile.
     pub profile: Version,
@@ -94,6 +97,7 @@ pub struct Digest {
 
 /// The versions of the recipient's state that the sender has received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Have {
     /// The instance of the recipient that published them.
     pub boot: Boot,
@@ -105,6 +109,7 @@ pub struct Have {
 
 /// The data that peers need to rank a speaker as a candidate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Profile {
     /// Increases with each change.
     pub version: Version,
@@ -120,6 +125,7 @@ pub struct Profile {
 
 /// The lifecycle stage of a speaker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Stage {
     /// Waiting for cluster state.
     Starting,
@@ -133,6 +139,7 @@ pub enum Stage {
 
 /// The highest known epoch of a VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct HighestEpoch {
     /// The VIP.
     pub vip: IpAddr,
@@ -145,6 +152,7 @@ pub struct HighestEpoch {
 
 /// The highest epochs after an address, as many as fit into one message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct EpochsPage {
     /// The address after which this page starts.
     pub after: Option<IpAddr>,
@@ -156,6 +164,7 @@ pub struct EpochsPage {
 
 /// Whether more pages of epochs exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Rest {
     /// This is the last page.
     None,
@@ -167,6 +176,7 @@ pub enum Rest {
 
 /// An owner asks the receiver to take a VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Offer {
     /// The VIP.
     pub vip: IpAddr,
@@ -178,6 +188,7 @@ pub struct Offer {
 
 /// A target declines an offer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Refusal {
     /// The VIP.
     pub vip: IpAddr,
@@ -187,6 +198,7 @@ pub struct Refusal {
 
 /// Requests parts of the receiver's cluster state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct StateRequest {
     /// The revision that the sender has or is downloading.
     pub revision: Option<u64>,
@@ -197,6 +209,7 @@ pub struct StateRequest {
 
 /// A part of the sender's cluster state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct StatePart {
     /// A hash of the state, independent of the sender.
     pub revision: u64,

@@ -6,6 +6,7 @@ use crate::k8s::selector::{Labels, Selector};
 
 /// A pool's admission rules, priority and quota. The default admits every Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Allocation {
     /// Lower values are tried first, and `None` last.
     pub priority: Option<u32>,
@@ -21,6 +22,7 @@ pub struct Allocation {
 
 /// The attributes of a Service that admission depends on.
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Applicant<'a> {
     /// Its namespace.
     pub namespace: &'a str,
@@ -32,6 +34,7 @@ pub struct Applicant<'a> {
 
 /// Why a pool does not admit a Service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum AdmissionError {
     /// The namespace matches neither by name nor by label.
     Namespace,

@@ -56,6 +56,7 @@ pub struct PoolAddresses {
 
 /// An invalid entry in a pool's address lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct InvalidEntry {
     /// The list: `addresses` or `exclude`.
     pub list: EntryList,
@@ -67,6 +68,7 @@ pub struct InvalidEntry {
 
 /// One of the two lists of a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum EntryList {
     /// `spec.addresses`.
     Addresses,
@@ -78,6 +80,7 @@ pub enum EntryList {
 
 /// Two pools list the same addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Overlap {
     /// The first of the common ranges.
     pub range: AddressRange,

@@ -15,6 +15,7 @@ use crate::address_claim::AddressClaim;
 
 /// A claim that deserializes only if its name matches its address.
 #[derive(Clone, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct NamedClaim(pub AddressClaim);
 
 impl<'de> Deserialize<'de> for NamedClaim {
