@@ -24,6 +24,7 @@
 //! | `rounds`, `pacing`, `ports` | Which checks run when |
 //! | `probe_set` | Which probes a check sends in a round |
 //! | `batch`, `wire` | Requesting the probes from peers, and collecting their outcomes |
+//! | `arrivals`, `own_connections` | What this node observes itself in a round |
 //! | `evidence` | What the outcomes of one round show |
 //! | `case` | When the rounds of a check amount to a verdict |
 //! | `destinations` | Whether a VIP works through the node to which it should move |
@@ -33,6 +34,7 @@
 //! | `silent_nodes` | Whether the pods of a silent node are reachable |
 //! | [`coverage`], [`diagnosis`] | What is skipped and what a verdict means, also for the controller and the plugin |
 
+mod arrivals;
 mod batch;
 mod case;
 pub mod coverage;
@@ -41,6 +43,7 @@ pub mod diagnosis;
 mod evidence;
 mod failed_port;
 mod other_nodes;
+mod own_connections;
 mod pacing;
 mod ports;
 mod probe_set;

@@ -2,7 +2,7 @@
 //!
 //! The speakers decide that, in [`crate::placement`] and [`crate::bgp::plan`]. This module reconstructs the result
 //! for an *observer*: the controller or the kubectl plugin, which see only API objects. [`Address::node`] gives the
-//! plugin its table of nodes, and [`Address::verdict`] gives the controller the claim's `Announced` condition.
+//! plugin its table of nodes, and [`Address::overall_verdict`] gives the controller the claim's `Announced` condition.
 //!
 //! For example, an address uses only BGP, and n1 has a session while n2 has none. n1's role is `Advertiser`, n2's is
 //! `Withheld(NoBGPSession)`, and the verdict is that the address is served.
@@ -36,13 +36,25 @@ pub struct Node {
     pub is_owner: bool,
     /// Why the node's speaker is not working.
     pub outage: Option<Reason>,
-    /// Why the node is no candidate on layer 2.
+    /// Why the node is ineligible on layer 2.
     pub obstacle: Option<Reason>,
     /// Whether an established BGP session carries the pool and IP family; `None` if that is unknown.
     pub has_session: Option<bool>,
     /// Whether the node should advertise the address. An observer learns that by running the speakers' BGP planner
     /// itself.
     pub plan: Plan,
+}
+
+/// The state of an address's owner on layer 2.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Owner {
+    /// The claim names no owner.
+    Absent,
+    /// The claim names an owner whose speaker works.
+    Working,
+    /// The claim still names an owner whose speaker does not work.
+    Down,
 }
 
 /// The BGP planner's result for one node and address.
@@ -82,7 +94,7 @@ pub enum Role {
     Candidate,
     /// The node cannot serve the address. The reason is [`Reason::Unknown`] if the observer cannot tell.
     Withheld(Reason),
-    /// The observer sees no obstacle, but the claim reports that no node can serve the address.
+    /// The node looks eligible, but the claim reports that no node can serve the address.
     Reported(Unannounced),
 }
 
@@ -105,18 +117,45 @@ impl Address {
             route.map_or_else(Role::Withheld, |()| Role::Advertiser)
         } else if node.is_owner {
             Role::Owner
-        } else if let Some(obstacle) = node.obstacle {
-            Role::Withheld(obstacle)
+        } else if let Some(reason) = node.obstacle {
+            Role::Withheld(reason)
         } else {
             self.reported.map_or(Role::Candidate, Role::Reported)
         };
         Serving { role, route }
     }
 
-    /// Combines [`Self::node`] for all nodes. One entry can stand for several nodes that the observer cannot tell
-    /// apart.
+    /// Combines [`Self::node`] for all nodes.
     pub fn verdict(&self, nodes: &[Node]) -> Verdict {
-        let any_route = |route| nodes.iter().any(|node| self.node(node).route == route);
+        let owner = match nodes.iter().find(|node| node.is_owner) {
+            None => Owner::Absent,
+            Some(node) if node.outage.is_some() => Owner::Down,
+            Some(_) => Owner::Working,
+        };
+        let any_route = |route| nodes.iter().any(|node| self.route(node) == route);
+        let is_advertised = if any_route(Ok(())) {
+            Some(true)
+        } else if any_route(Err(Reason::Unknown)) {
+            None
+        } else {
+            Some(false)
+        };
+        self.conclude(owner, is_advertised)
+    }
+
+    /// The verdict of an observer that does not judge single nodes. `has_session` says whether any node has an
+    /// established BGP session that carries the pool and IP family, and is `None` if that is unknown.
+    pub fn overall_verdict(&self, owner: Owner, has_session: Option<bool>) -> Verdict {
+        if !self.has_bgp {
+            return self.conclude(owner, Some(false));
+        }
+        // A node with a session sends the route, unless the speakers report that they withhold it.
+        let is_withheld = self.reported_about_bgp().is_some();
+        self.conclude(owner, has_session.map(|has_session| has_session && !is_withheld))
+    }
+
+    /// `is_advertised` says whether any node advertises the address by BGP, and is `None` if that is unknown.
+    fn conclude(&self, owner: Owner, is_advertised: Option<bool>) -> Verdict {
         // Both the speakers and the controller write the reason of the `Announced` condition. Keep a speaker's reason,
         // because a speaker knows more than an observer. Discard the controller's reason, which is computed again
         // below.
@@ -131,22 +170,21 @@ impl Address {
         };
 
         // An owner on layer 2 decides the verdict, regardless of BGP.
-        if let Some(owner) = nodes.iter().find(|node| node.is_owner) {
-            if owner.outage.is_some() {
-                return unserved(Unannounced::NoSpeakerReady);
-            }
-            return served(None);
+        match owner {
+            Owner::Working => return served(None),
+            Owner::Down => return unserved(Unannounced::NoSpeakerReady),
+            Owner::Absent => {}
         }
         if self.is_in_use {
             return unserved(Unannounced::InUse);
         }
         // Without an owner, only a BGP route or another program can serve the address.
         let is_left_to_another_program = self.is_external && !self.has_layer2 && !self.has_bgp;
-        if any_route(Ok(())) || is_left_to_another_program {
+        if is_advertised == Some(true) || is_left_to_another_program {
             return served(speakers_reason);
         }
         // A node whose sessions are unknown may be advertising it, so leave the condition as it is.
-        if any_route(Err(Reason::Unknown)) {
+        if is_advertised.is_none() {
             return Verdict {
                 reason: self.reported,
                 is_served: None,
@@ -225,5 +263,44 @@ impl Role {
     /// Whether the node serves the address, or could take it over.
     pub const fn can_serve(self) -> bool {
         self.serves() || matches!(self, Self::Candidate)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn all_addresses() -> impl Iterator<Item = Address> {
+        let reasons = Unannounced::ALL.iter().copied().map(Some).chain([None]);
+        reasons.flat_map(|reported| {
+            (0..16).map(move |bits| Address {
+                has_layer2: bits & 1 != 0,
+                has_bgp: bits & 2 != 0,
+                is_external: bits & 4 != 0,
+                is_in_use: bits & 8 != 0,
+                reported,
+            })
+        })
+    }
+
+    #[test]
+    fn the_overall_verdict_is_that_of_a_cluster_with_one_node() {
+        for address in all_addresses() {
+            for owner in [Owner::Absent, Owner::Working, Owner::Down] {
+                for has_session in [None, Some(false), Some(true)] {
+                    let node = Node {
+                        is_owner: owner != Owner::Absent,
+                        outage: (owner == Owner::Down).then_some(Reason::SpeakerDown),
+                        has_session,
+                        ..Node::default()
+                    };
+                    assert_eq!(
+                        address.overall_verdict(owner, has_session),
+                        address.verdict(&[node]),
+                        "{address:?}, {node:?}"
+                    );
+                }
+            }
+        }
     }
 }

@@ -128,13 +128,13 @@ impl<'a> Routing<'a> {
     }
 
     /// A node's role for an address, and why it sends no route if it does not. This collects the facts about the
-    /// node, and `ferrolb_core::serving` draws the conclusion. `obstacle` is why the node is no candidate on layer
+    /// node, and `ferrolb_core::serving` draws the conclusion. `ineligibility` is why the node is no candidate on layer
     /// 2.
-    pub(crate) fn serving(&self, ip: IpAddr, name: &str, obstacle: Option<Reason>) -> Serving {
+    pub(crate) fn serving(&self, ip: IpAddr, name: &str, ineligibility: Option<Reason>) -> Serving {
         let snapshot = self.snapshot;
         let mut node = Node::default();
         node.is_owner = snapshot.owner(ip) == Some(name);
-        node.obstacle = obstacle;
+        node.obstacle = ineligibility;
         node.outage = if snapshot.health.is_stopped || snapshot.is_speaker_down(name) {
             Some(Reason::SpeakerDown)
         } else {

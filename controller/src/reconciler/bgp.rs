@@ -9,9 +9,9 @@ use std::net::IpAddr;
 
 use ferrolb_core::allocator::Allocator;
 use ferrolb_core::bgp::config::Advertisement;
+use ferrolb_core::net::address::Family;
 use ferrolb_core::resources::selection::ServiceSelectors;
 use ferrolb_core::time::Time;
-use ferrolb_crds::bgp::advertising_nodes;
 use ferrolb_runtime::index::{Index, ObjectKey};
 
 use super::list_wait::ListWait;
@@ -121,11 +121,11 @@ impl BgpCache {
         self.wait.is_over()
     }
 
-    /// Whether BGP advertises the IP family of `address`, counting only the advertisements that `applies` accepts.
+    /// Whether BGP advertises an IP family, counting only the advertisements that `applies` accepts.
     pub(super) fn coverage(
         &self,
         applies: impl Fn(&Advertisement) -> bool,
-        address: IpAddr,
+        family: Family,
         is_node_ready: impl Fn(&ObjectKey) -> bool,
     ) -> Coverage {
         if self.addresses.is_empty() && self.wait.is_over() {
@@ -152,11 +152,11 @@ impl BgpCache {
             .reports
             .iter()
             .filter(|&(node, report)| report.is_live(&pods, is_node_ready(node)));
-        let reports = reports.map(|(key, report)| (key.name.as_str(), report.sessions.as_slice()));
-        if advertising_nodes(address, &covering, reports).is_empty() {
-            Coverage::Down
-        } else {
+        let mut sessions = reports.flat_map(|(_, report)| &report.sessions);
+        if sessions.any(|session| session.carries(family, &covering)) {
             Coverage::Advertised
+        } else {
+            Coverage::Down
         }
     }
 }

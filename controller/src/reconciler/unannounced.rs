@@ -6,6 +6,7 @@
 //!
 //! The [`Monitor`] decides which conditions to write, and this module sends the patches.
 
+mod coverage;
 mod monitor;
 mod view;
 

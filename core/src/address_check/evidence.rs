@@ -166,7 +166,7 @@ fn prober_reaches_node(comparison: &Comparison, batch: &Batch) -> bool {
 
 /// Whether a filter in front of this node drops the test. Nothing on this node or in a pod can explain that.
 fn is_filtered(test: &Task, batch: &Batch) -> bool {
-    all_are(batch.answers(test), Answer::Silent) && !batch.may_have_arrived(test)
+    all_are(batch.answers(test), Answer::Silent) && !batch.arrivals.may_include(&test.probe)
 }
 
 /// Whether the cross-checks show a cause of the test's failures that may spare clients, or that lies in a pod.
@@ -175,7 +175,7 @@ fn clear_this_node(cross_checks: &CrossChecks, test: &[Answer], batch: &Batch) -
     let mut pods = cross_checks.pod_probes.iter().map(|task| batch.answers(task));
     let has_connected = cross_checks
         .own_to_vip
-        .is_some_and(|vip| batch.has_connected(vip));
+        .is_some_and(|vip| batch.own_connections.is_accepted(vip));
     if has_connected && all_are(test, Answer::Refused) {
         // The resets depend on the source or the moment, as those of a rate limit do.
         return true;
@@ -191,7 +191,11 @@ fn clear_this_node(cross_checks: &CrossChecks, test: &[Answer], batch: &Batch) -
     // the pod limits the source address to which this node masquerades.
     let is_pod_in_reach = !cross_checks.pod_probes.is_empty() || test.contains(&Answer::Refused);
     let own_to_pod = &cross_checks.own_to_pod;
-    is_pod_in_reach && !own_to_pod.is_empty() && !own_to_pod.iter().any(|pod| batch.has_connected(*pod))
+    is_pod_in_reach
+        && !own_to_pod.is_empty()
+        && !own_to_pod
+            .iter()
+            .any(|pod| batch.own_connections.is_accepted(*pod))
 }
 
 /// Whether both the loss probe and the control ran without a retransmission.

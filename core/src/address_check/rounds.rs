@@ -119,20 +119,20 @@ impl Rounds {
 
     /// The next address to which the driver should connect through this node's IP stack.
     pub(super) fn poll_own_connection(&mut self) -> Option<SocketAddr> {
-        self.batch.poll_own_connection()
+        self.batch.own_connections.poll_unopened()
     }
 
     /// Notes that a peer's SYN has reached this node's link.
     pub(super) fn handle_arrival(&mut self, to: SocketAddr) {
-        self.batch.handle_arrival(to);
+        self.batch.arrivals.handle_syn(to);
     }
 
     pub(super) const fn handle_overflow(&mut self) {
-        self.batch.handle_overflow();
+        self.batch.arrivals.handle_overflow();
     }
 
     pub(super) fn handle_own_connection(&mut self, to: SocketAddr) {
-        self.batch.handle_own_connection(to);
+        self.batch.own_connections.handle_accepted(to);
     }
 
     pub(super) fn handle_outcomes(&mut self, from: &NodeName, first: u32, outcomes: Vec<Outcome>) {
@@ -171,7 +171,8 @@ impl Rounds {
         self.start_routine_checks(ownership);
         self.batch.start(self.running.values().flat_map(ProbeSet::tasks));
         self.batch
-            .start_own_connections(self.running.values().flat_map(ProbeSet::own_connections));
+            .own_connections
+            .start(self.running.values().flat_map(ProbeSet::own_connections));
         self.findings = report::findings(&self.cases, &self.ports, &self.other_nodes);
 
         // Only a VIP's owner normally answers ARP or NDP for it. To probe the VIP through a non-owner, that node must
@@ -417,8 +418,8 @@ impl Rounds {
         let mut serving = BTreeSet::new();
         for (check, probes) in &self.running {
             if probes.backend.is_one_pod() && probes.cross_checks.is_none() {
-                self.ports
-                    .count_syns(*check, probes.tasks().map(|task| self.batch.syns(task)).sum());
+                let syns = probes.tasks().map(|task| self.batch.max_syns_sent(task)).sum();
+                self.ports.count_syns(*check, syns);
             }
             let answers = self.batch.answers(&probes.test);
             if check.stage == Stage::Resolve || answers.is_empty() {

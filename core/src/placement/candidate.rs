@@ -85,14 +85,32 @@ impl<'a, L: Fn(&NodeName) -> bool> EligibilityRules<'a, L> {
                 self.allowed_interfaces(vip, claim, node, links)?;
                 Err(Withheld::NoLocalEndpoint)
             }
-            // No advertisement selects the node. Name the cause if it is a mistake in the pool.
-            Err(Withheld::NodeNotSelected) if self.advertisements_of(claim).next().is_none() => {
-                Err(Withheld::NoAdvertisement)
+            Err(withheld) => Err(self.blame_pool(claim, withheld)),
+        }
+    }
+
+    /// Like [`Self::interfaces_of`] for a node whose links are unknown: applies all rules but those about interfaces.
+    ///
+    /// # Errors
+    ///
+    /// The reason why the node is ineligible, whichever interfaces it has.
+    pub fn check_without_links(&self, vip: IpAddr, node: &NodeName) -> Result<(), Withheld> {
+        let claim = self.cluster.claims.get(&vip).ok_or(Withheld::NoHolder)?;
+        let host = self.cluster.node_with_address(vip);
+        self.check(host, vip, claim, node)
+            .map_err(|withheld| self.blame_pool(claim, withheld))
+    }
+
+    /// Replaces `NodeNotSelected` with its cause, if that is a mistake in the pool.
+    fn blame_pool(&self, claim: &ClaimInfo, withheld: Withheld) -> Withheld {
+        match withheld {
+            Withheld::NodeNotSelected if self.advertisements_of(claim).next().is_none() => {
+                Withheld::NoAdvertisement
             }
-            Err(Withheld::NodeNotSelected) if self.advertisements_of(claim).any(is_invalid) => {
-                Err(Withheld::InvalidSelector)
+            Withheld::NodeNotSelected if self.advertisements_of(claim).any(is_invalid) => {
+                Withheld::InvalidSelector
             }
-            Err(withheld) => Err(withheld),
+            other => other,
         }
     }
 

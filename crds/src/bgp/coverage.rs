@@ -15,15 +15,19 @@ pub fn advertising_nodes<'a>(
     covering: &[&str],
     reports: impl Iterator<Item = (&'a str, &'a [BgpSession])>,
 ) -> Vec<&'a str> {
-    let family = Family::of(vip).as_str();
-    let carries = |session: &BgpSession| {
-        let mut advertisements = session.advertisements.iter();
-        session.is_established()
-            && session.families.iter().any(|name| name == family)
-            && advertisements.any(|name| covering.contains(&name.as_str()))
-    };
+    let carries = |session: &BgpSession| session.carries(Family::of(vip), covering);
     let reports = reports.filter(|(_, sessions)| sessions.iter().any(carries));
     reports.map(|(node, _)| node).collect()
+}
+
+impl BgpSession {
+    /// Whether the session is established, and carries this IP family and one of these BGPAdvertisements.
+    pub fn carries(&self, family: Family, advertisements: &[&str]) -> bool {
+        let mut carried = self.advertisements.iter();
+        self.is_established()
+            && self.families.iter().any(|name| name == family.as_str())
+            && carried.any(|name| advertisements.contains(&name.as_str()))
+    }
 }
 
 #[cfg(test)]

@@ -108,7 +108,7 @@ pub(super) async fn undrain(client: &Client, node: &str, wait: Wait) -> Result<M
         .get(node)
         .is_some_and(|info| info.is_drained);
     let returns = |address: &IpAddr| {
-        placement.preference(*address, node).is_requested && placement.obstacle(*address, node).is_none()
+        placement.preference(*address, node).is_requested && placement.ineligibility(*address, node).is_none()
     };
     let (staying, pinned): (Vec<_>, Vec<_>) = allocated(&after).filter(returns).partition(|address| {
         after.owner(*address) != Some(node) && move_breaks_connections(&after, &placement, *address)
@@ -269,7 +269,7 @@ fn elsewhere(snapshot: &Snapshot, addresses: &[IpAddr], node: &str) -> Vec<IpAdd
 fn last_resort(snapshot: &Snapshot, node: &str) -> Vec<IpAddr> {
     let placement = Placement::of(snapshot);
     let stays = |address: &IpAddr| {
-        snapshot.owner(*address) == Some(node) && placement.obstacle(*address, node).is_none()
+        snapshot.owner(*address) == Some(node) && placement.ineligibility(*address, node).is_none()
     };
     allocated(snapshot).filter(stays).collect()
 }
@@ -299,18 +299,15 @@ fn movable(snapshot: &Snapshot, target: &Target, node: &str) -> Result<Vec<IpAdd
             !snapshot.is_bgp_only(*address),
             "cannot move {address}: it uses only BGP, so it has no owner, and every eligible node advertises it. To keep traffic off a node, drain it or change the BGPAdvertisement's nodeSelectors"
         );
-        if let Some(reason) = snapshot.address_check_obstacle(*address, node) {
+        if let Some(reason) = snapshot.address_check_ineligibility(*address, node) {
             bail!(
                 "cannot move {address} to {node} ({reason}): it has failed the address check. {} {}",
                 reason.meaning(),
                 reason.fix()
             );
         }
-        if let Some(obstacle) = placement.obstacle(*address, node) {
-            bail!(
-                "cannot move {address} to {node} ({obstacle}): {}",
-                describe(obstacle)
-            );
+        if let Some(reason) = placement.ineligibility(*address, node) {
+            bail!("cannot move {address} to {node} ({reason}): {}", describe(reason));
         }
     }
     Ok(addresses)

@@ -228,8 +228,8 @@ fn of_owner_without_endpoint(snapshot: &Snapshot, address: IpAddr, claim: &Addre
     let has_candidate = snapshot
         .nodes
         .keys()
-        .any(|node| placement.obstacle(address, node).is_none());
-    if has_candidate || placement.obstacle(address, owner) != Some(Reason::NoLocalEndpoint) {
+        .any(|node| placement.ineligibility(address, node).is_none());
+    if has_candidate || placement.ineligibility(address, owner) != Some(Reason::NoLocalEndpoint) {
         return None;
     }
     let message = format!(

@@ -90,8 +90,8 @@ fn check_preferred_route(
         let is_same_lan = all_links
             .iter()
             .any(|other| other.name == *preferred_link && other.shares_lan(link, family));
-        // Without the datapath, only the owner replies. `obstacle` is why a node cannot become the owner.
-        let never_replies = !report.settings.datapath && placement.obstacle(address, node).is_some();
+        // Without the datapath, only the owner replies. An ineligible node never becomes the owner.
+        let never_replies = !report.settings.datapath && placement.ineligibility(address, node).is_some();
         if uses_pool_gateway || is_same_lan || never_replies {
             return None;
         }
@@ -158,7 +158,7 @@ fn check_missing_default_routes(
 ) -> Vec<Finding> {
     let of_node = |node: &String| {
         let family = Family::of(*addresses.first()?);
-        let link = placement.unrouted_link(family, node)?;
+        let link = placement.link_without_default_route(family, node)?;
         let message = format!(
             "It lacks the {} default route that other nodes have on the network of {link}, so it cannot answer clients behind the router. It is only a last resort for addresses of that family.",
             family.as_str()

@@ -11,7 +11,7 @@ use ferrolb_core::bgp::config::{Advertisement, Peer};
 use ferrolb_core::net::address::Family;
 use ferrolb_core::net::subnet;
 use ferrolb_core::reason::Unannounced;
-use ferrolb_core::serving::{Address, Node};
+use ferrolb_core::serving::{Address, Owner};
 use ferrolb_crds::annotation::{ADVERTISED_EXTERNALLY, is_set};
 use ferrolb_crds::bgp::advertising_nodes;
 use ferrolb_crds::convert::bgp as convert;
@@ -268,11 +268,8 @@ impl Snapshot {
 
     /// Whether BGP or another program serves an address, so that it needs no layer 2 owner.
     pub(crate) fn is_served_without_owner(&self, ip: IpAddr) -> bool {
-        // `Address::verdict` judges a list of nodes. A session on any node is enough, so one entry can stand for the
-        // whole cluster. Its `has_session` is `None` if the sessions are unknown.
-        let mut any_node = Node::default();
-        any_node.has_session = self.connected_nodes(ip).map(|nodes| !nodes.is_empty());
-        let verdict = self.address(ip).verdict(&[any_node]);
+        let has_session = self.connected_nodes(ip).map(|nodes| !nodes.is_empty());
+        let verdict = self.address(ip).overall_verdict(Owner::Absent, has_session);
         // With unknown sessions, the verdict is open and only repeats the failure that the claim reports, if any.
         let claim_reports_no_failure = verdict.reason.is_none();
         verdict.is_served.unwrap_or(claim_reports_no_failure)

@@ -109,7 +109,7 @@ impl Snapshot {
     }
 
     /// The failure for which a node refuses an address.
-    pub(crate) fn address_check_obstacle(&self, address: IpAddr, node: &str) -> Option<Reason> {
+    pub(crate) fn address_check_ineligibility(&self, address: IpAddr, node: &str) -> Option<Reason> {
         let (_, check) = self.checks(address).find(|(name, _)| *name == node)?;
         let reason = Reason::from_code(&check.reason)?;
         (diagnosis::avoids_node(reason) || check.port_report().avoids_node).then_some(reason)

@@ -1,89 +1,48 @@
 //! Answers from the cache whether clients can reach a claim's address, and why not.
 //!
-//! The rules are in [`ferrolb_core::serving`]; this module collects their inputs. The `stored` arguments are the
-//! reason of the `Announced` condition that the claim has now.
+//! The controller watches no endpoints, so it cannot tell which nodes should serve an address. It knows whether the
+//! claim names an owner, whether any speaker works, and whether any BGP session carries the address's advertisements.
+//! This module collects those facts, and [`Address::overall_verdict`] draws the conclusion.
 //!
-//! For example, a claim's pool has no layer 2 advertisement, but a BGPAdvertisement selects it. The address is
-//! *served* while any working speaker has a session that carries this advertisement. Otherwise its [`Coverage`], or
-//! BGP state, is `Down`, and the claim should have the reason `NoBGPSession`.
+//! For example, a claim's pool has no layer 2 advertisement, but a BGPAdvertisement selects it. The address is served
+//! while any working speaker has a session that carries this advertisement. Otherwise the claim should have the reason
+//! `NoBGPSession`.
+//!
+//! Each `stored` argument is the reason that the claim's `Announced` condition has now ([`View::stored_reason`]).
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 
-use ferrolb_core::bgp::config::Advertisement;
-use ferrolb_core::net::address::{Family, claim_name};
-use ferrolb_core::reason::{Reason, Unannounced};
+use ferrolb_core::net::address::claim_name;
+use ferrolb_core::reason::Unannounced;
 use ferrolb_core::resources::claim::{Claim, ClaimState};
-use ferrolb_core::resources::selection::{bgp_name, lists_layer2};
-use ferrolb_core::serving::{Address, Node, Verdict};
+use ferrolb_core::resources::selection::lists_layer2;
+use ferrolb_core::serving::{Address, Owner, Verdict};
 use ferrolb_crds::convert::claim::ANNOUNCED;
 use ferrolb_runtime::index::ObjectKey;
 
+use super::coverage::CoverageTable;
 use crate::reconciler::bgp::Coverage;
 use crate::reconciler::cache::Cache;
 
-/// The cache, with the BGP state of every pool computed once for all claims.
+/// The cache, with the facts about pools computed once for all claims.
 pub(in crate::reconciler) struct View<'a> {
     pub(super) cache: &'a Cache,
-    /// Whether BGP advertises each scope. A scope without an entry is [`Coverage::Uncovered`].
-    coverage: BTreeMap<Scope<'a>, Coverage>,
+    coverage: CoverageTable<'a>,
     /// The pools that another program advertises.
-    external: BTreeSet<&'a str>,
-}
-
-/// A group of addresses to which the same BGPAdvertisements apply, so that its BGP state is computed only once.
-///
-/// Advertisements without Service selectors apply to a whole pool, and together form one scope per IP family. An
-/// advertisement with Service selectors applies to only some addresses, so it forms a scope of its own.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Scope<'a> {
-    family: Family,
-    pool: &'a str,
-    /// The name of an advertisement with Service selectors, or `None` for all advertisements without any.
-    advertisement: Option<&'a str>,
+    external_pools: BTreeSet<&'a str>,
 }
 
 impl<'a> View<'a> {
     pub(in crate::reconciler) fn new(cache: &'a Cache) -> Self {
-        let mut coverage = BTreeMap::new();
-        let is_node_ready = |node: &ObjectKey| cache.nodes.get(node).is_some_and(|node| node.is_ready);
-        for (key, pool) in cache.pools.iter() {
-            let labels = &pool.labels;
-            // Only the family of these addresses matters.
-            for address in [
-                IpAddr::V4(Ipv4Addr::UNSPECIFIED),
-                IpAddr::V6(Ipv6Addr::UNSPECIFIED),
-            ] {
-                // Each advertisement with Service selectors is a scope of its own. `None` is the scope of all
-                // others.
-                for name in cache.bgp.names_with_service_selectors().map(Some).chain([None]) {
-                    let applies = |advertisement: &Advertisement| {
-                        let is_in_scope = match name {
-                            Some(name) => advertisement.name == name,
-                            None => advertisement.service_selectors.is_empty(),
-                        };
-                        is_in_scope && advertisement.pools.includes(&key.name, labels)
-                    };
-                    let found = cache.bgp.coverage(applies, address, is_node_ready);
-                    if found != Coverage::Uncovered {
-                        let scope = Scope {
-                            family: Family::of(address),
-                            pool: &key.name,
-                            advertisement: name,
-                        };
-                        coverage.insert(scope, found);
-                    }
-                }
-            }
-        }
         let external = cache
             .pools
             .iter()
             .filter(|(_, pool)| pool.is_advertised_externally);
         Self {
             cache,
-            coverage,
-            external: external.map(|(key, _)| key.name.as_str()).collect(),
+            coverage: CoverageTable::new(cache),
+            external_pools: external.map(|(key, _)| key.name.as_str()).collect(),
         }
     }
 
@@ -103,33 +62,39 @@ impl<'a> View<'a> {
         if claim.is_vacant() || claim.spec.state.is_some_and(|state| state != ClaimState::Held) {
             return None;
         }
-        let coverage = self.coverage(claim);
+        let coverage = self.coverage.of(claim);
         let mut address = Address::default();
         address.has_layer2 = has_layer2(claim);
         address.has_bgp = coverage != Coverage::Uncovered;
-        address.is_external = claim
-            .spec
-            .pool
-            .as_ref()
-            .is_some_and(|pool| self.external.contains(pool.as_str()));
-        // Whether a host outside the cluster already had the address.
+        address.is_external = self.is_external(claim);
         address.is_in_use = claim.is_in_use_elsewhere();
         address.reported = stored;
-        // The controller does not watch endpoints, so it cannot judge single nodes. One imaginary node stands for
-        // all: it is the owner if any node is, and has a BGP session if any node has.
-        let mut node = Node::default();
-        node.is_owner = claim.has_owner;
-        node.has_session = match coverage {
+        let has_session = match coverage {
             Coverage::Unknown => None,
             Coverage::Advertised => Some(true),
             Coverage::Uncovered | Coverage::Down => Some(false),
         };
-        // The claim may name an owner that has died. Any live speaker would remove it, so this matters only if all
-        // speakers are down. While that is unknown, keep what the claim's condition says.
-        let was_down = stored == Some(Unannounced::NoSpeakerReady);
-        let is_stale = claim.has_owner && self.cache.speakers_down.unwrap_or(was_down);
-        node.outage = is_stale.then_some(Reason::SpeakerDown);
-        Some(address.verdict(&[node]))
+        Some(address.overall_verdict(self.owner(claim, stored), has_session))
+    }
+
+    /// The state of the owner that a claim names. Any working speaker would remove a dead owner from the claim, so the
+    /// owner counts as down only if all speakers are.
+    fn owner(&self, claim: &Claim, stored: Option<Unannounced>) -> Owner {
+        if !claim.has_owner {
+            return Owner::Absent;
+        }
+        // While the state of the speakers is unknown, keep what the claim's condition says.
+        let were_speakers_down = stored == Some(Unannounced::NoSpeakerReady);
+        if self.cache.speakers_down.unwrap_or(were_speakers_down) {
+            Owner::Down
+        } else {
+            Owner::Working
+        }
+    }
+
+    fn is_external(&self, claim: &Claim) -> bool {
+        let pool = claim.spec.pool.as_ref();
+        pool.is_some_and(|pool| self.external_pools.contains(pool.as_str()))
     }
 
     /// Whether clients can reach a claim's address; `None` until the BGP lists are complete.
@@ -160,27 +125,6 @@ impl<'a> View<'a> {
         self.lookup(address).is_some_and(|(claim, stored)| {
             claim.has_owner || claim.conflict.is_some() || stored.is_some_and(Unannounced::is_from_speaker)
         })
-    }
-
-    /// The BGP state of a claim's address. The address can be in several scopes, and the best state counts.
-    fn coverage(&self, claim: &Claim) -> Coverage {
-        let pool = claim.spec.pool.as_ref().map_or("", |pool| pool.as_str());
-        // The claim lists the advertisements that select each of its Services. Look up their scopes, and the
-        // pool-wide scope `None`. A layer 2 entry also maps to `None`, which is a harmless duplicate.
-        let listed = claim
-            .spec
-            .holders
-            .iter()
-            .flat_map(|holder| holder.advertisements.iter());
-        let names = listed.map(|entry| bgp_name(entry)).chain([None]);
-        let family = Family::of(claim.spec.address);
-        let scopes = names.map(|advertisement| Scope {
-            family,
-            pool,
-            advertisement,
-        });
-        let found = scopes.filter_map(|scope| self.coverage.get(&scope).copied());
-        found.max().unwrap_or(Coverage::Uncovered)
     }
 }
 

@@ -113,17 +113,17 @@ fn judged(probes: &ProbeSet, outcomes: &str) -> Evidence {
     let mut batch = Batch::default();
     batch.start(probes.tasks());
     batch.handle_outcomes(&"n2".into(), 0, words.collect());
-    batch.start_own_connections(probes.own_connections());
+    batch.own_connections.start(probes.own_connections());
     for (word, host) in [("vip", 1), ("pod", 4)] {
         if outcomes.contains(word) {
-            batch.handle_own_connection(socket(host));
+            batch.own_connections.handle_accepted(socket(host));
         }
     }
     if !outcomes.contains("unseen") {
-        batch.handle_arrival(socket(1));
+        batch.arrivals.handle_syn(socket(1));
     }
     if outcomes.contains("overflow") {
-        batch.handle_overflow();
+        batch.arrivals.handle_overflow();
     }
     judge(probes, &batch, outcomes.contains("works"))
 }

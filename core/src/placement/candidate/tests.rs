@@ -227,6 +227,23 @@ fn requires_an_allowed_interface() {
     assert_eq!(evaluate(&cluster), Err(Withheld::NoInterface));
 }
 
+#[test]
+fn only_the_interface_rules_are_skipped_without_links() {
+    let check = |cluster: &ClusterState| {
+        EligibilityRules::new(cluster, |_| true).check_without_links(vip(), &ALPHA.into())
+    };
+    let mut cluster = mk_cluster();
+    *pool(&mut cluster) = vec![mk_advertisement("default", &["eth9"])];
+    assert_eq!(evaluate(&cluster), Err(Withheld::NoInterface));
+    assert_eq!(check(&cluster), Ok(()));
+    pool(&mut cluster).clear();
+    assert_eq!(check(&cluster), Err(Withheld::NoAdvertisement));
+    node(&mut cluster).network_unavailable = true;
+    assert_eq!(check(&cluster), Err(Withheld::NetworkUnavailable));
+    cluster.claims.clear();
+    assert_eq!(check(&cluster), Err(Withheld::NoHolder));
+}
+
 fn hosts(cluster: &mut ClusterState, family: Family) -> &mut BTreeMap<ServiceKey, Hosts> {
     cluster.local_endpoints.entry(family).or_default()
 }

@@ -38,11 +38,11 @@ impl NodeReport {
         address: IpAddr,
         node: &str,
     ) -> Self {
-        let obstacle = obstacle(snapshot, placement, address, node);
-        let serving = routing.serving(address, node, obstacle);
+        let ineligibility = ineligibility(snapshot, placement, address, node);
+        let serving = routing.serving(address, node, ineligibility);
         let is_bgp_only = snapshot.is_bgp_only(address);
         let mut detail = match serving.role {
-            Role::Owner => obstacle.map_or("Answers ARP and NDP", describe).to_owned(),
+            Role::Owner => ineligibility.map_or("Answers ARP and NDP", describe).to_owned(),
             Role::Advertiser => ADVERTISES.to_owned(),
             Role::Candidate => describe_candidate(snapshot, placement, address, node),
             Role::Withheld(reason) if is_bgp_only => describe_unrouted(reason).to_owned(),
@@ -74,7 +74,12 @@ fn serialize_role<S: Serializer>(role: &Role, serializer: S) -> Result<S::Ok, S:
 }
 
 /// Why a node is no candidate on layer 2.
-fn obstacle(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr, node: &str) -> Option<Reason> {
+fn ineligibility(
+    snapshot: &Snapshot,
+    placement: &Placement<'_>,
+    address: IpAddr,
+    node: &str,
+) -> Option<Reason> {
     let family = Family::of(address);
     if snapshot.is_unreachable(node, family) {
         return Some(Reason::NodeUnreachable);
@@ -82,10 +87,10 @@ fn obstacle(snapshot: &Snapshot, placement: &Placement<'_>, address: IpAddr, nod
     if !snapshot.node_states.forwards(node, family) {
         return Some(Reason::ForwardingDisabled);
     }
-    if let Some(reason) = placement.obstacle(address, node) {
+    if let Some(reason) = placement.ineligibility(address, node) {
         return Some(reason);
     }
-    if let Some(reason) = snapshot.address_check_obstacle(address, node) {
+    if let Some(reason) = snapshot.address_check_ineligibility(address, node) {
         return Some(reason);
     }
     if !placement.cluster_state().is_ready(&node.into()) {
@@ -109,7 +114,10 @@ fn describe_candidate(snapshot: &Snapshot, placement: &Placement<'_>, address: I
         text += ". Its service proxy is unhealthy, so it is only a last resort";
     } else if !attachment.is_near {
         text += ". It is not on the address's subnet, so it is only a last resort";
-    } else if placement.unrouted_link(Family::of(address), node).is_some() {
+    } else if placement
+        .link_without_default_route(Family::of(address), node)
+        .is_some()
+    {
         text += ". It has no default route, so it is only a last resort";
     }
     text

@@ -65,7 +65,7 @@ impl Pins {
                 return true;
             }
             let is_pinned = placement.preference(*address, node).is_requested;
-            let may_still_move = is_pinned && placement.obstacle(*address, node).is_none();
+            let may_still_move = is_pinned && placement.ineligibility(*address, node).is_none();
             !may_still_move
         })
     }
@@ -207,8 +207,8 @@ async fn annotate(client: &Client, pins: impl Iterator<Item = (IpAddr, Option<&s
 fn change(now: &Snapshot, placement: &Placement<'_>, address: IpAddr, node: &str) -> Option<String> {
     let owner = now.owner(address)?;
     if owner != node {
-        let cause = match placement.obstacle(address, node) {
-            Some(obstacle) => format!("{} ({obstacle})", placement::describe(obstacle)),
+        let cause = match placement.ineligibility(address, node) {
+            Some(reason) => format!("{} ({reason})", placement::describe(reason)),
             None => format!("The speaker on {node} did not take it"),
         };
         return Some(format!(
@@ -225,7 +225,7 @@ fn change(now: &Snapshot, placement: &Placement<'_>, address: IpAddr, node: &str
     let preferred = now
         .nodes
         .keys()
-        .find(|other| weight(other) > own && placement.obstacle(address, other).is_none())?;
+        .find(|other| weight(other) > own && placement.ineligibility(address, other).is_none())?;
     Some(format!(
         "The pool's preferredNodes rank {preferred} higher, so it will move, which breaks its connections."
     ))
