@@ -11,7 +11,8 @@
 //! | Check that VIPs answer | [`address_check`], which [`speaker`] runs | [`wire`] |
 //! | Answer ARP and NDP | [`responder`] | [`wire`] |
 //!
-//! [`net`], [`k8s`], [`reason`], [`time`] and [`util`] hold the types that they share.
+//! [`net`], [`k8s`], [`reason`], [`time`] and [`util`] hold the types that they share. The [`glossary`] defines the
+//! terms that the comments of all crates use.
 
 #![forbid(unsafe_code)]
 
@@ -24,6 +25,7 @@ pub mod allocator;
 pub mod bgp;
 mod codec;
 mod deprecated;
+pub mod glossary;
 pub mod k8s;
 pub mod membership;
 pub mod net;

@@ -1,17 +1,18 @@
-//! Checks the documentation against the source: cited invariants are defined, and cited tests exist.
+//! Checks the documentation against the source: cited invariants and terms are defined, and cited tests exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use crate::chart;
 
-const CRATES: [&str; 8] = [
+const CRATES: [&str; 9] = [
     "core",
     "crds",
     "runtime",
     "controller",
     "speaker",
     "proxy",
+    "plugin",
     "tests",
     "xtask",
 ];
@@ -94,4 +95,28 @@ fn each_invariant_is_in_the_table() {
 #[test]
 fn tests_cited_for_invariants_exist() {
     assert_tests_exist(invariants().values());
+}
+
+/// Rustdoc checks a module comment's link to the glossary, but not the terms that follow the link.
+#[test]
+fn the_glossary_defines_each_cited_term_once() {
+    let page = fs::read_to_string(chart::source().join("docs/contributing/glossary.md")).unwrap();
+    let rows = page
+        .lines()
+        .filter_map(|line| line.strip_prefix("| ")?.split_once(" | "));
+    let mut defined = BTreeSet::new();
+    for (term, _) in rows.filter(|(term, _)| *term != "Term") {
+        assert!(defined.insert(term), "the glossary defines {term:?} twice");
+    }
+    let mut cited = BTreeSet::new();
+    for source in sources() {
+        let Some((_, link)) = source.split_once("\n//! [Glossary](") else {
+            continue;
+        };
+        let list = link.split([')', '.']).nth(1).unwrap().replace("\n//!", "");
+        cited.extend(list.split([':', ',']).skip(1).map(|term| term.trim().to_owned()));
+    }
+    assert!(!cited.is_empty(), "no module cites the glossary");
+    cited.retain(|term| !defined.contains(term.as_str()));
+    assert!(cited.is_empty(), "the glossary lacks {cited:?}");
 }
