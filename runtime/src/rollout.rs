@@ -91,7 +91,7 @@ struct Args {
 enum Decision {
     Proceed,
     Wait {
-        /// The obstacle or error to log. `None` while the updated pods only have to stay ready for longer.
+        /// The blocker or error to log. `None` while the updated pods only have to stay ready for longer.
         cause: Option<String>,
     },
 }
@@ -141,7 +141,7 @@ async fn poll_until_turn(client: &Client, args: &Args) -> Option<OldPod> {
                 .context(NO_RESPONSE)
                 .flatten()
         };
-        let obstacle = match result {
+        let blocker = match result {
             Ok(Decision::Proceed) => return old_pod,
             Ok(Decision::Wait { cause }) => cause,
             Err(error) => {
@@ -154,15 +154,15 @@ async fn poll_until_turn(client: &Client, args: &Args) -> Option<OldPod> {
         if !is_listening(old_port(old_pod.as_ref())).await {
             return old_pod;
         }
-        if let Some(cause) = &obstacle
-            && obstacle != logged
+        if let Some(cause) = &blocker
+            && blocker != logged
         {
             info!(
                 event = "rollout_waiting",
                 cause, "Leaving this node to its old pod"
             );
         }
-        logged = obstacle;
+        logged = blocker;
         sleep(API_POLL_INTERVAL).await;
     }
 }
@@ -172,12 +172,12 @@ async fn decide(client: &Client, pods: &Pods, turn: &mut Turn) -> Result<Decisio
     if pods.predecessor().is_none_or(|old| old.is_terminating) {
         return Ok(Decision::Proceed);
     }
-    let obstacle = find_obstacle(client, pods).await?;
-    // Proceed once there has been no obstacle for a while. The first updated pod skips that wait.
-    if turn.has_come(Instant::now(), pods, obstacle.is_some()) {
+    let blocker = find_blocker(client, pods).await?;
+    // Proceed once there has been no blocker for a while. The first updated pod skips that wait.
+    if turn.has_come(Instant::now(), pods, blocker.is_some()) {
         return Ok(Decision::Proceed);
     }
-    Ok(Decision::Wait { cause: obstacle })
+    Ok(Decision::Wait { cause: blocker })
 }
 
 async fn list_pods(client: &Client, args: &Args) -> Result<Pods> {
@@ -187,16 +187,16 @@ async fn list_pods(client: &Client, args: &Args) -> Result<Pods> {
 }
 
 /// Describes a pod that holds up the rollout.
-async fn find_obstacle(client: &Client, pods: &Pods) -> Result<Option<String>> {
-    for (pod, obstacle) in pods.obstacles() {
+async fn find_blocker(client: &Client, pods: &Pods) -> Result<Option<String>> {
+    for (pod, blocker) in pods.blockers() {
         // Ignore a pod on a NotReady node, unless it was just taking over: the new version may have broken the
         // node.
-        if obstacle.applies_on_unready_node() || is_node_ready(client, &pod.node).await? {
+        if blocker.applies_on_unready_node() || is_node_ready(client, &pod.node).await? {
             return Ok(Some(format!(
                 "pod {} on node {} {}",
                 pod.name,
                 pod.node,
-                obstacle.as_str()
+                blocker.as_str()
             )));
         }
     }

@@ -5,7 +5,7 @@
 //! at the first node.
 //!
 //! For example, the new pod on n2 waits while n1's old pod terminates (`TakingOver`), and while n1's new pod is not
-//! ready (`Unavailable`). It proceeds 9 s after the last such obstacle.
+//! ready (`Unavailable`). It proceeds 9 s after the last such blocker.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::old_pod::OldPod;
 
-/// How long the other nodes must be free of obstacles. A new pod that fails on taking over still counts as ready for
+/// How long the other nodes must be free of blockers. A new pod that fails on taking over still counts as ready for
 /// three of the chart's readiness probes, or 8 s.
 const SETTLE_TIME: Duration = Duration::from_secs(9);
 
@@ -84,7 +84,7 @@ pub(super) fn is_ready(object: &Value) -> bool {
 
 /// Why a pod on another node holds up the rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Obstacle {
+pub(super) enum Blocker {
     /// The pod that should serve the node is terminating or not ready.
     Unavailable,
     /// Another new pod is earlier in line. Several can wait at once, because Kubernetes exceeds `maxSurge` for old
@@ -94,8 +94,8 @@ pub(super) enum Obstacle {
     TakingOver,
 }
 
-impl Obstacle {
-    /// Whether the obstacle counts on a NotReady node too. If a node goes silent just as the new version starts
+impl Blocker {
+    /// Whether the blocker counts on a NotReady node too. If a node goes silent just as the new version starts
     /// there, that version may be the cause.
     pub(super) fn applies_on_unready_node(self) -> bool {
         self == Self::TakingOver
@@ -138,14 +138,14 @@ impl Pods {
     }
 
     /// The pods that hold up the rollout, at most one for each other node.
-    pub(super) fn obstacles(&self) -> impl Iterator<Item = (&Pod, Obstacle)> {
+    pub(super) fn blockers(&self) -> impl Iterator<Item = (&Pod, Blocker)> {
         let elsewhere = self.others.iter().filter(|(node, _)| **node != self.own.node);
         elsewhere.filter_map(|(_, pods)| {
             let (serving, newer) = pods.split_first()?;
             match newer.iter().find(|pod| self.is_updated(pod)) {
-                Some(new) if new.has_started && serving.is_terminating => Some((new, Obstacle::TakingOver)),
-                _ if serving.is_terminating || !serving.is_ready => Some((serving, Obstacle::Unavailable)),
-                Some(new) if new.order() < self.own.order() => Some((new, Obstacle::Ahead)),
+                Some(new) if new.has_started && serving.is_terminating => Some((new, Blocker::TakingOver)),
+                _ if serving.is_terminating || !serving.is_ready => Some((serving, Blocker::Unavailable)),
+                Some(new) if new.order() < self.own.order() => Some((new, Blocker::Ahead)),
                 _ => None,
             }
         })
@@ -157,14 +157,14 @@ impl Pods {
     }
 }
 
-/// Tracks how long the rollout has been free of obstacles.
+/// Tracks how long the rollout has been free of blockers.
 #[derive(Default)]
 pub(super) struct Turn {
     unblocked_since: Option<Instant>,
 }
 
 impl Turn {
-    /// Records whether there is an obstacle now, and returns whether this pod may proceed. The first pod of a
+    /// Records whether there is a blocker now, and returns whether this pod may proceed. The first pod of a
     /// revision skips [`SETTLE_TIME`], because there is no updated pod that could still fail.
     pub(super) fn has_come(&mut self, now: Instant, pods: &Pods, is_blocked: bool) -> bool {
         if is_blocked {
@@ -214,15 +214,15 @@ mod tests {
             (&["n2 2 pending", "n2 1 ready"], None),
             (&["n2 0 pending", "n2 1 ready"], None),
             (&[" 2 pending"], None),
-            (&["n0 2 pending", "n0 1 ready"], Some(Obstacle::Ahead)),
-            (&["n2 2 ready", "n2 1 ready"], Some(Obstacle::Ahead)),
-            (&["n2 2 ready", "n2 1 terminating"], Some(Obstacle::TakingOver)),
-            (&["n2 2 pending", "n2 1 terminating"], Some(Obstacle::Unavailable)),
-            (&["n2 2 unready"], Some(Obstacle::Unavailable)),
-            (&["n2 2 pending"], Some(Obstacle::Unavailable)),
+            (&["n0 2 pending", "n0 1 ready"], Some(Blocker::Ahead)),
+            (&["n2 2 ready", "n2 1 ready"], Some(Blocker::Ahead)),
+            (&["n2 2 ready", "n2 1 terminating"], Some(Blocker::TakingOver)),
+            (&["n2 2 pending", "n2 1 terminating"], Some(Blocker::Unavailable)),
+            (&["n2 2 unready"], Some(Blocker::Unavailable)),
+            (&["n2 2 pending"], Some(Blocker::Unavailable)),
         ] {
             assert_eq!(
-                pods(others).obstacles().next().map(|it| it.1),
+                pods(others).blockers().next().map(|it| it.1),
                 expected,
                 "{others:?}"
             );
