@@ -105,7 +105,7 @@ impl Transitions<'_> {
             // If this node offered the VIP to the winner, this is a handover. Otherwise there were two owners.
             let accepted = owned.offer_to(&winner.node, winner.epoch);
             let reason = accepted.map_or(MoveReason::Healed, |offer| offer.reason);
-            self.vips.set_role(vip, Role::Standby);
+            self.vips.set_role(vip, Role::Idle);
             // `Silent` withdraws this node's record. Unlike `Released`, it tells the peers that the VIP has a
             // successor.
             self.publish(vip, winner.epoch, RecordState::Silent);
@@ -136,7 +136,7 @@ impl Transitions<'_> {
             reason,
             claim_version,
         };
-        self.vips.set_role(vip, Role::Standby);
+        self.vips.set_role(vip, Role::Idle);
         self.vips
             .edit_history(vip)
             .note_loss(self.candidates.local(), epoch, reason);

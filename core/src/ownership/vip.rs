@@ -59,7 +59,7 @@ pub(crate) enum Role {
     /// This node is a non-owner and plans no takeover. Either a live peer owns the VIP, or the VIP waits for its
     /// former owner, or it has no valid claim.
     #[default]
-    Standby,
+    Idle,
     /// The VIP has a claim and no live owner, and is about to be taken over.
     Orphan(Box<Orphan>),
     /// This node owns the VIP.
@@ -323,7 +323,7 @@ impl Vips {
         }
         self.orphans.remove(&vip);
         match role {
-            Role::Standby => {}
+            Role::Idle => {}
             Role::Orphan(_) => {
                 self.orphans.insert(vip);
             }
@@ -352,7 +352,7 @@ impl Vips {
         let expired = self.entries.extract_if(.., |vip, entry| {
             let has_claim = cluster.claims.contains_key(vip);
             let is_expired = entry.history.expire(now, has_claim, retention);
-            is_expired && matches!(entry.role, Role::Standby)
+            is_expired && matches!(entry.role, Role::Idle)
         });
         expired.map(|(vip, _)| vip).collect()
     }

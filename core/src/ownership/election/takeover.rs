@@ -102,7 +102,7 @@ impl Takeovers {
         self.unranked.remove(&vip);
         self.due.remove(&vip);
         if vips.all_orphans().contains(&vip) {
-            vips.set_role(vip, Role::Standby);
+            vips.set_role(vip, Role::Idle);
         }
     }
 
