@@ -14,7 +14,7 @@ use super::Millis;
 use super::exemptions::Exemption::{self, Gain, OwnerFailed, PodsNode, Requested, Unchecked};
 use super::exemptions::Tally;
 use super::scenarios::{QUICK, change_all, replace};
-use super::script::{Kind, Obstacle, Script, TICK, VIPS};
+use super::script::{Hindrance, Kind, Script, TICK, VIPS};
 use super::workloads::{Change, Order};
 use super::world::World;
 use crate::group::Group;
@@ -149,11 +149,11 @@ fn unreachable_pods_and_closed_ports_are_reported_and_move_nothing() {
 
 #[test]
 fn obstacles_to_the_check_move_nothing() {
-    for obstacle in Obstacle::ALL {
+    for hindrance in Hindrance::ALL {
         for (nodes, node) in [(2, 0), (2, 1), (3, 0), (3, 1)] {
-            println!("{obstacle:?} at node {node} of {nodes}");
+            println!("{hindrance:?} at node {node} of {nodes}");
             let samples = play(nodes, &[], |script| {
-                script.fault(TICK, node, Kind::Obstacle(obstacle), 150_000);
+                script.fault(TICK, node, Kind::Hindrance(hindrance), 150_000);
                 change_all(script, 50_000, replace(Order::RollingUpdate, 1_000, QUICK));
                 change_all(script, 100_000, Change::Add { node: 0, startup: 0 });
             });
@@ -168,7 +168,7 @@ fn a_filter_in_front_of_the_owner_moves_the_address_also_with_the_datapath_or_a_
         let samples = play(nodes, &[Gain, Unchecked], |script| {
             script.steered = steered;
             script.fault(10_000, 0, Kind::SynsFiltered, 150_000);
-            script.fault(10_000, 0, Kind::Obstacle(Obstacle::NetworkPolicy), 150_000);
+            script.fault(10_000, 0, Kind::Hindrance(Hindrance::NetworkPolicy), 150_000);
         });
         expect(samples.range(70..160), 0, Some(Reason::NotForwarded));
         let answers = Vec::from_iter(samples[&150].ports.iter().map(|it| it.answer));
@@ -182,7 +182,7 @@ fn answers_lost_in_a_socket_overflow_fail_no_port_and_move_nothing() {
     let samples = play_with(
         2,
         &[],
-        |script| script.fault(40_000, 0, Kind::Obstacle(Obstacle::SilentPods), 100_000),
+        |script| script.fault(40_000, 0, Kind::Hindrance(Hindrance::SilentPods), 100_000),
         |world| {
             if world.now >= 40_000
                 && let Some(speaker) = world.group.speaker(1)
@@ -202,7 +202,12 @@ fn answers_lost_in_a_socket_overflow_fail_no_port_and_move_nothing() {
 fn a_failing_pod_is_reported_with_its_history_and_gets_few_syns() {
     for (kind, answer, first_minute, later) in [
         (Kind::PortClosed, PortAnswer::Refused, 6, 2),
-        (Kind::Obstacle(Obstacle::SilentPods), PortAnswer::TimedOut, 25, 15),
+        (
+            Kind::Hindrance(Hindrance::SilentPods),
+            PortAnswer::TimedOut,
+            25,
+            15,
+        ),
     ] {
         for (from, has_worked) in [(TICK, false), (60_000, true)] {
             let samples = play(3, &[], |script| {
@@ -233,7 +238,7 @@ fn a_failing_pod_is_reported_with_its_history_and_gets_few_syns() {
 #[test]
 fn direct_server_return_does_not_hide_a_stuck_owner() {
     let samples = play(3, &[Gain, Unchecked], |script| {
-        script.fault(TICK, 0, Kind::Obstacle(Obstacle::DirectServerReturn), 80_000);
+        script.fault(TICK, 0, Kind::Hindrance(Hindrance::DirectServerReturn), 80_000);
         script.fault(10_000, 0, Kind::ProxyStuck, 70_000);
     });
     assert_eq!(samples[&10].owned, VIPS.len());
@@ -243,7 +248,7 @@ fn direct_server_return_does_not_hide_a_stuck_owner() {
 #[test]
 fn a_failure_that_direct_server_return_keeps_from_passing_expires() {
     let samples = play(3, &[Gain, Unchecked], |script| {
-        script.fault(TICK, 1, Kind::Obstacle(Obstacle::DirectServerReturn), 720_000);
+        script.fault(TICK, 1, Kind::Hindrance(Hindrance::DirectServerReturn), 720_000);
         change_all(script, 8_000, replace(Order::RollingUpdate, 1_000, QUICK));
         script.fault(20_000, 0, Kind::ProxyStuck, 60_000);
     });
@@ -253,10 +258,10 @@ fn a_failure_that_direct_server_return_keeps_from_passing_expires() {
 
 #[test]
 fn an_encapsulated_syn_that_returns_to_the_prober_moves_nothing() {
-    for obstacle in [Obstacle::ReturnInGeneve, Obstacle::ReturnInIpip] {
+    for hindrance in [Hindrance::ReturnInGeneve, Hindrance::ReturnInIpip] {
         let samples = play(2, &[], |script| {
             (0..VIPS.len()).for_each(|service| script.fault(5_000, 0, Kind::Pinned(service), 150_000));
-            script.fault(TICK, 1, Kind::Obstacle(obstacle), 150_000);
+            script.fault(TICK, 1, Kind::Hindrance(hindrance), 150_000);
             change_all(script, 8_000, replace(Order::RollingUpdate, 1_000, QUICK));
         });
         expect(
@@ -332,7 +337,7 @@ fn a_failure_expires_if_no_prober_is_left() {
 #[test]
 fn a_check_that_gets_through_nowhere_is_inconclusive_and_backs_off() {
     let samples = play(2, &[], |script| {
-        (0..2).for_each(|node| script.fault(TICK, node, Kind::Obstacle(Obstacle::SourceRanges), 900_000));
+        (0..2).for_each(|node| script.fault(TICK, node, Kind::Hindrance(Hindrance::SourceRanges), 900_000));
     });
     expect(
         samples.range(60..900),

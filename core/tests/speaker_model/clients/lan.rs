@@ -11,7 +11,7 @@ use ferrolb_core::wire::ndp::{self, NdpMessage};
 use ferrolb_core::wire::tcp::{ACK, RST, SYN, Segment};
 use rand::RngExt;
 
-use super::script::{Kind, Obstacle, VIPS};
+use super::script::{Hindrance, Kind, VIPS};
 use super::workloads::Endpoint;
 use super::world::World;
 
@@ -100,16 +100,16 @@ impl Lan<'_, '_> {
         self.0.has(node, |kind| kind == wanted)
     }
 
-    fn meets(&self, node: usize, obstacle: Obstacle) -> bool {
-        self.has(node, Kind::Obstacle(obstacle))
+    fn meets(&self, node: usize, hindrance: Hindrance) -> bool {
+        self.has(node, Kind::Hindrance(hindrance))
     }
 
     fn carries(&mut self, from: usize, to: usize) -> bool {
         from != to
             && [(from, to), (to, from)].into_iter().all(|(node, other)| {
                 let is_isolated =
-                    self.meets(node, Obstacle::IsolatedPort) && other == (node + 1) % self.0.script.nodes;
-                let is_lost = self.meets(node, Obstacle::LossyLink) && self.0.group.net.rng.random_bool(0.1);
+                    self.meets(node, Hindrance::IsolatedPort) && other == (node + 1) % self.0.script.nodes;
+                let is_lost = self.meets(node, Hindrance::LossyLink) && self.0.group.net.rng.random_bool(0.1);
                 self.0.is_reachable(node) && !is_isolated && !is_lost
             })
     }
@@ -152,7 +152,7 @@ impl Lan<'_, '_> {
     /// Whether a node can connect to a pod or a VIP through its own IP stack.
     fn accepts_own_connection(&self, from: usize, to: IpAddr) -> bool {
         let endpoints = match VIPS.iter().position(|vip| *vip == to) {
-            Some(_) if self.has(from, Kind::ProxyStuck) || self.meets(from, Obstacle::SourceRanges) => {
+            Some(_) if self.has(from, Kind::ProxyStuck) || self.meets(from, Hindrance::SourceRanges) => {
                 return false;
             }
             Some(service) => Vec::from_iter(self.0.own_targets(from, service).copied()),
@@ -171,7 +171,7 @@ impl Lan<'_, '_> {
         let has_routes = !self.has(from, Kind::OnlyLocalPods) && !self.has(from, Kind::NoPodRoutes);
         let is_reachable =
             node == from || has_routes && self.0.reaches_pods(from) && self.0.reaches_pods(node);
-        is_reachable && !self.has(node, Kind::PortClosed) && !self.meets(node, Obstacle::SilentPods)
+        is_reachable && !self.has(node, Kind::PortClosed) && !self.meets(node, Hindrance::SilentPods)
     }
 
     /// `None` if the SYN is dropped.
@@ -199,7 +199,7 @@ impl Lan<'_, '_> {
             }
             let all = Vec::from_iter(self.0.targets(via, service).copied());
             *all.get(pick((syn.source, lacks_routes.then_some(self.0.now)), all.len()))
-                .filter(|_| !self.meets(from, Obstacle::SourceRanges))?
+                .filter(|_| !self.meets(from, Hindrance::SourceRanges))?
         } else {
             *self
                 .0
@@ -211,28 +211,28 @@ impl Lan<'_, '_> {
         let (node, pod) = (endpoint.node, &self.0.workloads.pods[endpoint.pod]);
         let is_up =
             pod.runs.contains(&self.0.now) && pod.address == endpoint.address && self.0.reaches_pods(node);
-        let is_busy = self.meets(node, Obstacle::SilentPods)
-            || self.meets(node, Obstacle::BusyPods) && pick((syn.source, node), 2) == 0;
-        let obstacle = if node == via {
-            Kind::Obstacle(Obstacle::NetworkPolicy)
+        let is_busy = self.meets(node, Hindrance::SilentPods)
+            || self.meets(node, Hindrance::BusyPods) && pick((syn.source, node), 2) == 0;
+        let hindrance = if node == via {
+            Kind::Hindrance(Hindrance::NetworkPolicy)
         } else {
             Kind::OnlyLocalPods
         };
-        (is_up && !is_busy && !self.has(via, obstacle) && (node == via || !lacks_routes)).then_some(())?;
+        (is_up && !is_busy && !self.has(via, hindrance) && (node == via || !lacks_routes)).then_some(())?;
         if node == from && node != via {
-            let is_ipip = self.meets(node, Obstacle::ReturnInIpip);
+            let is_ipip = self.meets(node, Hindrance::ReturnInIpip);
             if is_ipip && address.is_ipv4() {
                 self.answer(via, from, &wrap_in_ipip(&syn.frame(mac(via), mac(from))?));
                 return Some(());
             }
-            if is_ipip || self.meets(node, Obstacle::ReturnInGeneve) {
+            if is_ipip || self.meets(node, Hindrance::ReturnInGeneve) {
                 let mut of_pod = reply(syn, SYN);
                 of_pod.source.set_ip(pod_address(&endpoint));
                 self.answer(via, from, &of_pod.frame(MacAddress([6; 6]), mac(from))?);
                 return Some(());
             }
         }
-        let reply = match node == from && self.meets(node, Obstacle::DirectServerReturn) {
+        let reply = match node == from && self.meets(node, Hindrance::DirectServerReturn) {
             true => syn,
             false => reply(
                 syn,
@@ -243,7 +243,7 @@ impl Lan<'_, '_> {
                 },
             ),
         };
-        if node != from && self.meets(node, Obstacle::DirectServerReturn) {
+        if node != from && self.meets(node, Hindrance::DirectServerReturn) {
             via = node;
         }
         self.answer(via, from, &reply.frame(mac(via), mac(from))?);

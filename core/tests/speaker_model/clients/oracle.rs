@@ -14,7 +14,7 @@ use super::Millis;
 use super::exemptions::moves::Move;
 use super::exemptions::outages::{Outage, end_of_rejoin, has_returned_alone};
 use super::exemptions::{CHECK, Exemption, NodeHistory, Tally, blocks_clients, lacks_route};
-use super::script::{Kind, Obstacle, Script, TICK, VIPS};
+use super::script::{Hindrance, Kind, Script, TICK, VIPS};
 use super::workloads::{Endpoint, targets};
 use super::world::World;
 
@@ -149,7 +149,7 @@ fn is_true(finding: Reason, node: usize, script: &Script, now: Millis) -> bool {
     let cannot_pass = script
         .faults
         .iter()
-        .any(|it| it.kind == Kind::Obstacle(Obstacle::DirectServerReturn));
+        .any(|it| it.kind == Kind::Hindrance(Hindrance::DirectServerReturn));
     let delay = if cannot_pass {
         CHECK + VERDICT_LIFETIME
     } else {

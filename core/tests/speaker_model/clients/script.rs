@@ -68,12 +68,12 @@ pub(super) enum Kind {
     PortClosed,
     /// It has an ordinary fault on the LAN, but pods use a second network.
     SecondNetwork,
-    Obstacle(Obstacle),
+    Hindrance(Hindrance),
 }
 
 /// What hinders the address check at a node, and no client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Obstacle {
+pub(super) enum Hindrance {
     /// The Services' source ranges omit the node.
     SourceRanges,
     /// Its pods admit clients and masqueraded packets, but not the nodes' addresses.
@@ -96,7 +96,7 @@ pub(super) enum Obstacle {
     ReturnInIpip,
 }
 
-impl Obstacle {
+impl Hindrance {
     pub(super) const ALL: [Self; 7] = [
         Self::SourceRanges,
         Self::NetworkPolicy,
@@ -203,7 +203,7 @@ impl Script {
             2..8 => script.fault(
                 TICK,
                 node,
-                Kind::Obstacle(*Obstacle::ALL.choose(rng).unwrap()),
+                Kind::Hindrance(*Hindrance::ALL.choose(rng).unwrap()),
                 60_000,
             ),
             8 | 9 => script.fault(6_000, node, Kind::KubeletStopped, 55_000 + time(rng, 20_000)),

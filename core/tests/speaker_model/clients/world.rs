@@ -17,7 +17,7 @@ use rand::RngExt;
 
 use super::Millis;
 use super::lan::{self, PORT, pod_address};
-use super::script::{Fault, Kind, Obstacle, Script, TICK, VIPS};
+use super::script::{Fault, Hindrance, Kind, Script, TICK, VIPS};
 use super::workloads::{Endpoint, Kubelet, Workloads, targets};
 use crate::group::{Group, Input};
 use crate::simulator::fixtures::{mk_cluster, mk_service};
@@ -108,7 +108,7 @@ impl<'a> World<'a> {
         let is_older = |node| {
             script
                 .during(node, 0, TICK)
-                .any(|it| it.kind == Kind::Obstacle(Obstacle::OlderSpeaker))
+                .any(|it| it.kind == Kind::Hindrance(Hindrance::OlderSpeaker))
         };
         group.checking = (0..script.nodes).filter(|node| !is_older(*node)).collect();
         for family in Family::ALL.into_iter().filter(|_| script.steered > 0) {
@@ -532,7 +532,7 @@ impl<'a> World<'a> {
                 .script
                 .faults
                 .iter()
-                .any(|it| it.kind == Kind::Obstacle(Obstacle::SourceRanges));
+                .any(|it| it.kind == Kind::Hindrance(Hindrance::SourceRanges));
             pods.set_target(vip, target);
         }
         pods

@@ -28,9 +28,9 @@ pub(super) const MAX_LISTED: usize = 8;
 const ADD_ADDRESSES: &str = "Add addresses to a pool, or delete unused Services";
 
 /// Why one address or pool cannot be used.
-pub(super) struct Obstacle {
+pub(super) struct Unavailability {
     reason: Refused,
-    /// The middle of a sentence, such as "is being released". [`Obstacle::after`] adds the opening.
+    /// The middle of a sentence, such as "is being released". [`Unavailability::after`] adds the opening.
     cause: String,
     fix: &'static str,
 }
@@ -125,12 +125,12 @@ pub(super) fn quota(
     wanted: u32,
 ) -> Refusal {
     let limit = pool_addresses.and_then(|pool| pool.quota).unwrap_or_default();
-    Obstacle::quota(pool, key, limit, wanted).after("Cannot grant the request:")
+    Unavailability::quota(pool, key, limit, wanted).after("Cannot grant the request:")
 }
 
 /// The pool allocates nothing, because its spec is invalid.
 pub(super) fn frozen(pool: &PoolName, pool_addresses: &PoolAddresses) -> Refusal {
-    Obstacle::frozen(pool, pool_addresses).after("Cannot allocate the address:")
+    Unavailability::frozen(pool, pool_addresses).after("Cannot allocate the address:")
 }
 
 pub(super) fn not_in_pool(address: IpAddr, pools: &Pools) -> Refusal {
@@ -176,12 +176,12 @@ pub(super) fn reserved(address: IpAddr, reservation: &ClaimSpec) -> Refusal {
     } else {
         format!("is reserved for {}", list(reservation.beneficiaries(), ", "))
     };
-    let obstacle = Obstacle {
+    let unavailability = Unavailability {
         reason: Refused::AddressReserved,
         cause,
         fix: "Add the Service to spec.reservedFor of the AddressClaim, or request another address",
     };
-    obstacle.of_requested(address)
+    unavailability.of_requested(address)
 }
 
 /// Why an address of `pool` is not free. `objection` says why the Service cannot share it, if that is known.
@@ -190,9 +190,9 @@ pub(super) fn usage(
     objection: Option<&Objection>,
     pool: &PoolName,
     pools: &Pools,
-) -> Obstacle {
+) -> Unavailability {
     if let Some(Objection::Holder { holder, clash }) = objection {
-        return Obstacle::clash(holder, *clash);
+        return Unavailability::clash(holder, *clash);
     }
     if let Some(Objection::UnlistedNamespace {
         holder,
@@ -200,7 +200,7 @@ pub(super) fn usage(
         namespace,
     }) = objection
     {
-        return Obstacle {
+        return Unavailability {
             reason: Refused::SharingRefused,
             cause: format!(
                 "is held by {holder}, and the annotation lbipam.cilium.io/sharing-cross-namespace of {refusing} \
@@ -210,13 +210,13 @@ pub(super) fn usage(
         };
     }
     if state.holders.is_empty() && state.is_in_use_elsewhere() {
-        return Obstacle::in_use(
+        return Unavailability::in_use(
             "is used by a host outside the cluster".to_owned(),
             "Remove it from that host, or use another address",
         );
     }
     if !state.holders.is_empty() {
-        return Obstacle::in_use(
+        return Unavailability::in_use(
             format!("is held by {}", list(state.holders.keys(), ", ")),
             "Release it there, or use another address",
         );
@@ -233,35 +233,35 @@ pub(super) fn usage(
     let after = last
         .map(|last| format!(" after use by {last}"))
         .unwrap_or_default();
-    Obstacle::in_use(
+    Unavailability::in_use(
         format!("is quarantined in pool {pool}{until}{after}"),
         "Wait, or shorten the pool's spec.quarantine",
     )
 }
 
 /// The address has lost its last holder, and its quarantine has not begun.
-pub(super) fn unavailable() -> Obstacle {
-    Obstacle::in_use(
+pub(super) fn unavailable() -> Unavailability {
+    Unavailability::in_use(
         "is being released".to_owned(),
         "The controller retries automatically",
     )
 }
 
-pub(super) fn in_status_of(other: &ServiceKey) -> Obstacle {
-    Obstacle::in_use(
+pub(super) fn in_status_of(other: &ServiceKey) -> Unavailability {
+    Unavailability::in_use(
         format!("is in the status of Service {other}"),
         "Release it there, or use another address",
     )
 }
 
-pub(super) fn external_ip_of(other: &ServiceKey) -> Obstacle {
-    Obstacle::in_use(
+pub(super) fn external_ip_of(other: &ServiceKey) -> Unavailability {
+    Unavailability::in_use(
         format!("is in spec.externalIPs of Service {other}"),
         "Remove it there, or use another address",
     )
 }
 
-pub(super) fn excluded(why: Exclusion) -> Obstacle {
+pub(super) fn excluded(why: Exclusion) -> Unavailability {
     let (cause, fix) = match why {
         Exclusion::ControlPlaneVip => (
             "is the control plane VIP of the ferrolb-control-plane pods in namespace kube-system",
@@ -272,7 +272,7 @@ pub(super) fn excluded(why: Exclusion) -> Obstacle {
             "Remove it there, or use another address",
         ),
     };
-    Obstacle::in_use(cause.to_owned(), fix)
+    Unavailability::in_use(cause.to_owned(), fix)
 }
 
 /// None of the `tried` pools can supply the needed families. `notes` are further causes.
@@ -284,21 +284,21 @@ pub(super) fn exhausted(
     notes: Vec<String>,
 ) -> Refusal {
     let (named, rest) = tried.split_at(tried.len().min(MAX_LISTED));
-    let obstacle = |pool: &&PoolName| Obstacle::in_pool(pool, table, need, key);
-    let obstacles: Vec<Obstacle> = named.iter().filter_map(obstacle).collect();
-    let is_exhausted = |obstacle: &Obstacle| obstacle.reason == Refused::PoolExhausted;
+    let unavailability = |pool: &&PoolName| Unavailability::in_pool(pool, table, need, key);
+    let unavailabilities: Vec<Unavailability> = named.iter().filter_map(unavailability).collect();
+    let is_exhausted = |unavailability: &Unavailability| unavailability.reason == Refused::PoolExhausted;
     let is_any_exhausted = || {
-        obstacles.iter().any(is_exhausted)
+        unavailabilities.iter().any(is_exhausted)
             || rest
                 .iter()
-                .filter_map(obstacle)
+                .filter_map(unavailability)
                 .any(|unlisted| is_exhausted(&unlisted))
     };
-    // The reason and the fix come from a quota, else from a full pool, else from the first pool's obstacle.
-    let over_quota = obstacles
+    // The reason and the fix come from a quota, else from a full pool, else from the first pool's unavailability.
+    let over_quota = unavailabilities
         .iter()
-        .find(|obstacle| obstacle.reason == Refused::QuotaExceeded);
-    let (reason, fix) = match (over_quota, obstacles.first()) {
+        .find(|unavailability| unavailability.reason == Refused::QuotaExceeded);
+    let (reason, fix) = match (over_quota, unavailabilities.first()) {
         (Some(quota), _) => (quota.reason, quota.fix),
         (None, Some(first)) if !is_any_exhausted() => (first.reason, first.fix),
         (None, _) => (Refused::PoolExhausted, ADD_ADDRESSES),
@@ -308,7 +308,10 @@ pub(super) fn exhausted(
         FamilyNeed::Both => "IPv4 and an IPv6",
         FamilyNeed::Prefer(_) => "IPv4 or IPv6",
     };
-    let mut causes: Vec<String> = obstacles.into_iter().map(|obstacle| obstacle.cause).collect();
+    let mut causes: Vec<String> = unavailabilities
+        .into_iter()
+        .map(|unavailability| unavailability.cause)
+        .collect();
     match rest.len() {
         0 => {}
         1 => causes.push("1 more pool was tried".to_owned()),
@@ -340,7 +343,7 @@ pub(super) fn name_pools<'a>(names: impl Iterator<Item = &'a PoolName>) -> Strin
     format!("{word} {}", list(names.iter(), ", "))
 }
 
-impl Obstacle {
+impl Unavailability {
     /// The refusal of an address that the Service requests.
     pub(super) fn of_requested(self, address: IpAddr) -> Refusal {
         self.after(format_args!("Requested address {address}"))
