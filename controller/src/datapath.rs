@@ -1,8 +1,10 @@
 //! Writes each Service's Datapath condition, which says how its traffic reaches the pods.
 //!
-//! Every proxy reports in its Lease which *step* it uses for a Service: direct, masquerade or kube-proxy, from best
-//! to worst. The condition repeats the report of the proxy on the VIP's owner. This module runs the watches and the
-//! writes, and [`conditions`] decides what to write.
+//! Every proxy reports in its Lease which step it uses for a Service, such as masquerade. The condition repeats the
+//! report of the proxy on the VIP's owner. This module runs the watches and the writes, and [`conditions`] decides what
+//! to write.
+//!
+//! [Glossary](ferrolb_core::glossary): step.
 
 mod conditions;
 mod explanation;
@@ -109,7 +111,7 @@ impl DatapathReporter {
         updates
     }
 
-    /// A standby discards its Events, because the leader publishes the same ones.
+    /// A standby replica discards its Events, because the leader publishes the same ones.
     fn publish_events(&self, conditions: &mut Conditions) {
         let events = conditions.take_events(clock::boottime());
         if self.leadership.borrow().is_some() {

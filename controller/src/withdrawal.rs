@@ -10,7 +10,9 @@
 //! Every replica does all of this, because the leader may have died with the node and its Lease can last minutes.
 //! Each write names the pod's resource version, so only one replica succeeds and publishes the Event.
 //!
-//! A node that most speakers report silent is a *suspect*, and each 100 ms set of probes is a *round*.
+//! A node that most speakers report silent is a *suspect*. A round of probes takes 100 ms.
+//!
+//! [Glossary](ferrolb_core::glossary): round.
 
 mod detector;
 mod endpoints;

@@ -8,8 +8,6 @@
 //! 3. n1 loses power. After 125 ms of silence, n2 probes n1 directly, through other members and by Ethernet broadcast.
 //! 4. After 175 ms, n2 emits [`Output::Down`], and the election can move the VIP.
 //!
-//! A *boot* is one run of a speaker, and later runs have higher boot IDs. The *roster* lists the peers that are up.
-//!
 //! [`Membership`] takes datagrams, time and seed addresses, and produces datagrams and events. SWIM (the foca
 //! crate) tracks members, heartbeats detect failed owners sooner, and a join loop discovers peers. Ownership
 //! messages pass through as opaque bytes.
@@ -22,6 +20,8 @@
 //! - Delay reading until [`Membership::reads_after`], to save CPU.
 //! - Never reuse a [`Boot`], even after a crash, because it is part of every nonce.
 //! - On [`Output::Superseded`], restart with a higher boot ID.
+//!
+//! [Glossary](crate::glossary): boot, roster.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;

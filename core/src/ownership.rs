@@ -2,17 +2,16 @@
 //! describes the protocol.
 //!
 //! Exactly one node should answer ARP and NDP for a VIP, even without a quorum or the API server. Each owner therefore
-//! gossips a *record* per VIP, with an *epoch* that grows with every change of owner. Among live speakers, the record
-//! with the highest epoch wins. For example, n1 owns a VIP at epoch 4 and falls silent. n2 ranks first among the other
-//! candidates, and takes the VIP at epoch 5. When n1 returns, it receives n2's record and stops answering.
+//! gossips an ownership record per VIP. Among live speakers, the record with the highest epoch wins. For example, n1
+//! owns a VIP at epoch 4 and falls silent. n2 ranks first among the other candidates, and takes the VIP at epoch 5.
+//! When n1 returns, it receives n2's record and stops answering.
 //!
-//! The *driver* is the caller, which does the I/O. After each `handle_*` call, it applies [`Ownership::plan`] (the VIPs
-//! to answer for) if its revision changed, then drains [`Ownership::poll_effect`], then arms its timer from
-//! [`Ownership::poll_timeout`]. This order makes a handover gapless: the new owner answers before the old one can learn
-//! of it.
+//! After each `handle_*` call, the driver applies [`Ownership::plan`] (the VIPs to answer for) if its revision changed,
+//! then drains [`Ownership::poll_effect`], then arms its timer from [`Ownership::poll_timeout`]. This order makes a
+//! handover gapless: the new owner answers before the old one can learn of it.
 //!
-//! [`Ownership`] only connects components. `inputs` routes each input and timer to them, and *requeues* the VIPs that
-//! may be affected. `reconcile` then moves each of those to its next state, and `status` answers queries. A component
+//! [`Ownership`] only connects components. `inputs` routes each input and timer to them, and requeues the VIPs that may
+//! be affected. `reconcile` then moves each of those to its next state, and `status` answers queries. A component
 //! imports only from rows below its own:
 //!
 //! | Module | Responsibility |
@@ -27,6 +26,8 @@
 //! | `peers` | Liveness, and each peer's interfaces and records |
 //! | `outbox`, `timers` | Pending effects and deadlines |
 //! | `wire`, `timing`, `sparse` | Messages, durations and storage for rare state |
+//!
+//! [Glossary](crate::glossary): announcement plan, driver, epoch, ownership record, requeue.
 
 mod candidates;
 mod cluster;

@@ -3,11 +3,11 @@
 //! The responder is given the complete set of VIPs on every change, and stops replying for a removed VIP
 //! immediately. Frames go in and out as bytes.
 //!
-//! To *announce* a VIP is to answer requests for it, starting with a *burst* of gratuitous ARP or unsolicited NAs.
-//! The responder also probes two kinds of VIP that it does not announce:
+//! To *announce* a VIP is to answer requests for it, starting with a burst of gratuitous ARP or unsolicited NAs. The
+//! responder also probes two kinds of VIP that it does not announce:
 //!
-//! - [`Responder::watch`]: this node has left the VIP to a *competing owner*, another node that also answered for it.
-//!   One probe per second shows whether that node still answers.
+//! - [`Responder::watch`]: this node has left the VIP to a competing owner. One probe per second shows whether that
+//!   node still answers.
 //! - [`Responder::inquire`]: the VIP is about to be used for the first time. Three probes show whether another host
 //!   already has the address. The same probes can check that a peer answers for a VIP that it owns.
 //!
@@ -16,6 +16,8 @@
 //! Every valid request for an announced VIP gets exactly one reply, including unicast requests, ARP probes
 //! and duplicate address detection. Replies, this node's own frames, and frames for other hosts or VLANs get
 //! none.
+//!
+//! [Glossary](crate::glossary): burst, competing owner.
 //!
 //! # Example
 //!

@@ -1,8 +1,9 @@
 //! The proxy's cache of the Kubernetes objects that it watches.
 //!
 //! [`watch`] delivers the changes, [`view`] reduces each object to the fields in use, and [`resolve`] joins them into
-//! the Service ports to steer. A *report* is what a proxy has published in its Lease, and a *holder* is a Service that
-//! a VIP is allocated to.
+//! the Service ports to steer. A *report* is what a proxy has published in its Lease.
+//!
+//! [Glossary](ferrolb_core::glossary): holder.
 
 pub(crate) mod older_proxies;
 mod resolve;

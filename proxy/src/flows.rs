@@ -3,10 +3,8 @@
 //! Only the node with a flow's conntrack entry can translate the flow's packets, but after a failover they enter on
 //! another node. The nftables rules have two ways to find the right one:
 //!
-//! - In a *search*, the packet is passed from node to node until one has the entry. It visits the port's *tracking
-//!   nodes*: those that have a pod of the port, or still have flows of it.
-//! - The flow's node sends a *notice*, a copy of one of the flow's packets, and the receivers record the sender. These
-//!   receivers are the port's *audience*: the other tracking nodes and the VIP's owner.
+//! - In a search, the packet visits the port's tracking nodes until one has the entry.
+//! - The flow's node sends a notice to the port's audience, whose nodes record the sender.
 //!
 //! | Module | Decides |
 //! |---|---|
@@ -20,7 +18,7 @@
 //! When a scan of conntrack finds those connections closed, n2 removes the port from its Lease, and stops being a
 //! tracking node.
 //!
-//! A *frontend* is a VIP with a protocol and a port.
+//! [Glossary](ferrolb_core::glossary): audience, datapath isolation, frontend, notice, replay, search, tracking node.
 
 mod cleanup;
 mod replication;
@@ -104,7 +102,7 @@ impl Flows {
         // kube-proxy takes a new UDP flow while its port has no live pod. Such a *diverted* flow hides the client's
         // address. Once a pod is back, deleting the conntrack entry *reclaims* the flow for the datapath.
         //
-        // The rules send notices only while a client sends packets. A *replay* sends them for the idle flows.
+        // The rules send notices only while a client sends packets. A replay sends them for the idle flows.
         let stale = self.cleanup.reclaim(now, || backend.diverted());
         backend.forget(stale);
         backend.replay(self.replication.take_due(now));
@@ -139,8 +137,8 @@ impl Flows {
 
     /// Stops the searches whose packets a firewall between the nodes would drop.
     ///
-    /// A node behind such a firewall *isolates* itself: it leaves its Services to kube-proxy. `isolated` then has the
-    /// cause. Without isolation, this method only updates `has_steered`.
+    /// A node behind such a firewall is in datapath isolation, and leaves its Services to kube-proxy. `isolated` then
+    /// has the cause. Without isolation, this method only updates `has_steered`.
     pub(crate) fn stop_blocked_searches(
         &mut self,
         ports: &mut Vec<ServicePort>,

@@ -8,17 +8,8 @@
 //! the node from a hash. If the guess is wrong, the packet is passed from node to node until it reaches n3. n3 then
 //! tells n2 where the flow is.
 //!
-//! | Term | Meaning |
-//! |---|---|
-//! | Frontend | A VIP with a protocol and a port |
-//! | Entry node | The node where a client's packet arrives |
-//! | Search | Passing a packet along the *tracking nodes*, those that may have its flow's conntrack entry |
-//! | Notice | A copy of a packet that tells a peer that the flow is on the sender |
-//! | Trial | Probes with which the proxy imitates clients |
-//! | Permit | An expiring set of interfaces, without which the rules do not steer |
-//! | Path probe | A packet that a peer sends back, to test the network between the two nodes |
-//! | Bound | Tied to a pod by session affinity |
-//! | Standby | The state of rules that hear no proxy heartbeat from their own node |
+//! [Glossary](ferrolb_core::glossary): entry node, frontend, notice, path probe, permit, search, selected node,
+//! standby, tracking node, trial.
 
 mod chain;
 pub(crate) mod diff;
@@ -179,7 +170,7 @@ pub(crate) enum TcpFlags {
 
 /// One part of a rule. The variants come in three groups: matches, effects, and decisions about the packet.
 ///
-/// Statements share one variable, the *selected node*. nftables has no variables, so it is stored in the packet's
+/// Statements share one variable, the selected node. nftables has no variables, so it is stored in the packet's
 /// priority, which the rules clear before the packet goes on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Statement {

@@ -17,7 +17,7 @@
 //!
 //! 1. n1's new pod waits, and counts as ready. Kubernetes deletes n1's old pod, and creates a new one on n2.
 //! 2. The init container on n2 waits until n1's new pod has replaced the old one and stayed ready.
-//! 3. If n1's new pod fails instead, it is an *obstacle*, and n2 keeps its old pod.
+//! 3. If n1's new pod fails instead, it blocks the rollout, and n2 keeps its old pod.
 
 mod old_pod;
 mod turn;

@@ -1,7 +1,7 @@
 //! Announces and answers the plan's VIPs on the node's interfaces.
 //!
 //! A VIP is assigned to no interface, so the kernel does not answer ARP or NDP for it. The announcer does that on
-//! packet sockets. Its input is the *plan*, in which the election lists the VIPs that this node owns or probes.
+//! packet sockets. Its input is the election's announcement plan.
 //!
 //! For example, when the plan gains 192.0.2.10 on eth0, the task of eth0 adds the address to its socket filter,
 //! sends gratuitous ARP and answers requests. If another host also uses the address, the task reports that host.
@@ -18,6 +18,8 @@
 //! Each interface that the plan names gets a task, which watches the plan and the interface list. Other interfaces
 //! cost nothing, which matters because a node has a link per pod. A task runs until its interface becomes unusable.
 //! The announcer knows nothing about the election.
+//!
+//! [Glossary](ferrolb_core::glossary): announcement plan, announcer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;

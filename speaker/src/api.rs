@@ -1,8 +1,7 @@
 //! The API thread, which connects the speaker to the API server.
 //!
-//! The *protocol thread* runs gossip and the election. This thread supplies it with the cluster state, and writes its
-//! two kinds of output. A *report* is the status that a claim should have. *Observations* describe this node's peers,
-//! links and faults, and go into the NodeState object.
+//! This thread supplies the protocol thread with the cluster state, and writes its two kinds of output. A *report* is
+//! the status that a claim should have. Observations go into the NodeState object.
 //!
 //! ```text
 //!  claims, pools, nodes (, endpoints) --> ApiIndex --> ApiState (mailbox) --> protocol thread
@@ -16,11 +15,13 @@
 //!
 //! During an API server outage the thread only marks the state as outdated. Announcements are unaffected.
 //!
-//! A report about a VIP without an owner has a *diagnosis*: the `Announced` condition that gives the reason.
+//! A report about a VIP without an owner has a diagnosis, which gives the reason.
 //!
 //! For example, the controller creates a claim. The watch event updates the index, and the next snapshot takes the
 //! VIP to the election. If this node wins, a report comes back, and the writer sets the owner in the claim's
 //! status.
+//!
+//! [Glossary](ferrolb_core::glossary): diagnosis, floating next hop, observations, protocol thread.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -335,9 +336,9 @@ impl ApiLoop {
         // A node that counted as healthy until its first periodic check would draw the VIPs of peers with the same fault.
         self.check_health(began);
         cluster.is_proxy_unhealthy = self.cannot_forward;
-        // This updates the sessions, and adapts `cluster` for the election. It removes the BGP-only VIPs, which need
-        // no owner. It adds the *floating next hops*: spare addresses that routes use in place of a node's own. Each
-        // needs an owner that answers the router's ARP or NDP requests.
+        // This updates the sessions, and adapts `cluster` for the election. It removes the BGP-only VIPs, which need no
+        // owner. It adds the floating next hops, each of which needs an owner that answers the router's ARP or NDP
+        // requests.
         self.bgp.apply(&mut cluster, self.index.pools());
         let mut pods = self.index.pods(&cluster);
         self.checks_ports = self.node_state.checks_ports();

@@ -8,12 +8,14 @@
 //! The API thread starts a third thread once there is a BGP peer. If the protocol or the API thread ends
 //! unexpectedly, the process exits: a partly failed speaker that still answers is worse than a restart.
 //!
-//! The *source* supplies the VIPs and nodes: from the API server for Services, or from flags for the control plane
-//! VIP.
+//! The cluster source supplies the VIPs and nodes: from the API server for Services, or from flags for the control
+//! plane VIP.
 //!
 //! Shutdown uses three signals in sequence. SIGTERM triggers `stopping`. `shutdown` follows after the *handover
 //! delay*, in which a control plane VIP's requests can finish, and makes the protocol thread hand its VIPs over. Then
 //! `finish` tells the source to complete its writes and end.
+//!
+//! [Glossary](ferrolb_core::glossary): cluster source.
 
 use std::ffi::OsString;
 use std::thread;

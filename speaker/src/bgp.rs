@@ -1,4 +1,4 @@
-//! Advertises VIPs by BGP. The BGP thread has one task and connection per peer. The `cluster` module runs on the API
+//! Advertises VIPs by BGP. The BGP thread has one task and connection per router. The `cluster` module runs on the API
 //! thread and sends it snapshots.
 //!
 //! ```text
@@ -15,8 +15,8 @@
 //! connects to the router and sends a route for each VIP. When a Service with policy Local loses its last pod here,
 //! a later snapshot makes the task withdraw that route.
 //!
-//! A *peer* in this module is a router. A *snapshot* is the BGP configuration and the cluster state at one moment,
-//! and its *targets* are the peers that select this node.
+//! A *snapshot* is the BGP configuration and the cluster state at one moment, and its *targets* are the routers that
+//! select this node.
 
 mod bfd;
 mod cluster;

@@ -1,10 +1,9 @@
-//! What the protocol thread observes about this node. The *source* of cluster state, which runs on the API thread,
-//! reads it and publishes it in the NodeState.
+//! What the protocol thread observes about this node. The cluster source, which runs on the API thread, reads it and
+//! publishes it in the NodeState.
 //!
 //! Every collection is bounded, so a source may leave the observations unread.
 //!
-//! The protocol thread runs gossip and the election. A *wait* is a reason why the election delays a VIP's move. In
-//! the *address check*, speakers test each other's VIPs with ARP, NDP and TCP SYNs.
+//! [Glossary](ferrolb_core::glossary): address check, cluster source, observations, protocol thread, wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

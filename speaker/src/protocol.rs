@@ -13,11 +13,12 @@
 //! example, when a peer's heartbeats stop, the speaker takes over a VIP and publishes a new plan. The announcer
 //! sends gratuitous ARP at once, and the source writes the claim's status whenever it can.
 //!
-//! A *boot* is one instance of the state machine, with an ID that supersedes this node's earlier ones. A new boot
-//! starts when the gossip address changes, or when peers know a higher ID for this node.
+//! A new boot starts when the gossip address changes, or when peers know a higher ID for this node.
 //!
-//! The *source* supplies the cluster state from another thread, usually from the API server. The *plan* lists the
-//! VIPs for which the *announcer* should answer ARP and NDP. *Reports* are the status that each claim should have.
+//! The cluster source runs on another thread, and the announcer applies the announcement plan. *Reports* are the status
+//! that each claim should have.
+//!
+//! [Glossary](ferrolb_core::glossary): announcement plan, announcer, boot, cluster source.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

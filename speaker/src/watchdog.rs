@@ -5,11 +5,11 @@
 //! announcer therefore checks the watchdog before every send. It keeps its VIPs and their multicast groups meanwhile,
 //! since the node may still own them.
 //!
-//! A *turn* is one pass of the protocol driver's event loop.
+//! For example, a VM freezes for 2 s, and a peer takes its VIP. On waking, the announcer finds the watchdog expired,
+//! and drops the queued requests. The driver's next turn suspends sending until the speaker has learned which VIPs it
+//! still owns.
 //!
-//! The *driver* runs gossip and the election, and the *announcer* answers ARP and NDP. For example, a VM freezes
-//! for 2 s, and a peer takes its VIP. On waking, the announcer finds the watchdog expired, and drops the queued
-//! requests. The driver's next turn suspends sending until the speaker has learned which VIPs it still owns.
+//! [Glossary](ferrolb_core::glossary): announcer, driver, turn.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

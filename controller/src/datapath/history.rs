@@ -1,10 +1,12 @@
 //! Decides which changes of a Service's Datapath condition deserve an Event.
 //!
-//! An Event is due when the *step* (direct, masquerade or kube-proxy, from best to worst) or its cause changes.
+//! An Event is due when a Service's step or its cause changes.
 //!
 //! A [`Verdict`] is the condition's content. For example, a change from `Direct` to `Masqueraded` causes a Warning.
 //! If the Service then loses its endpoints and regains them, still masqueraded, there is no Event. The return to
 //! `Direct` causes a Normal Event.
+//!
+//! [Glossary](ferrolb_core::glossary): step.
 
 use std::time::Duration;
 

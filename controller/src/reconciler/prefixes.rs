@@ -51,7 +51,7 @@ const RETRY: Duration = Duration::from_secs(2);
 pub(crate) struct PrefixFollower {
     client: Client,
     metrics: WatchMetrics,
-    /// `None` on a standby, and while no pool needs the watch.
+    /// `None` on a standby replica, and while no pool needs the watch.
     states: Option<NodeStates>,
     proposals: BTreeMap<PoolName, Proposal>,
     /// The earliest time of the next check.

@@ -4,9 +4,9 @@
 //! sooner, and each lists its silent peers in its NodeState. The controller verifies that, and marks the pods not
 //! ready.
 //!
-//! A Ready node is a *suspect* while a majority of all speakers report it silent. Those speakers are its *witnesses*.
-//! In each round, the controller probes the suspect and some witnesses by connecting to their kubelets. The suspect
-//! is dead, and its pods are *withdrawn* from their Services, after [`SILENT_ROUNDS`] rounds without a sign of life:
+//! A Ready node is a *suspect* while a majority of all speakers report it silent. In each round, the controller probes
+//! the suspect and some of these witnesses by connecting to their kubelets. The suspect is dead, and its pods are
+//! *withdrawn* from their Services, after [`SILENT_ROUNDS`] rounds without a sign of life:
 //!
 //! | Sign of life | What has happened instead of a death |
 //! |---|---|
@@ -20,6 +20,8 @@
 //!
 //! For example, n1 and n2 report n3 silent. For 4 s both accept every probe and n3 answers none, so n3 is withdrawn
 //! and the probes stop. When n1 and n2 hear n3 again, it is probed again, and its first answer restores its pods.
+//!
+//! [Glossary](ferrolb_core::glossary): round, witness.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;

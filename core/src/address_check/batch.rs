@@ -6,6 +6,8 @@
 //!
 //! This node observes two more things itself: whether the probes' SYNs reach it ([`Arrivals`]), and whether its own IP
 //! stack can connect ([`OwnConnections`]).
+//!
+//! [Glossary](crate::glossary): address check, prober, round.
 
 use super::arrivals::Arrivals;
 use super::own_connections::OwnConnections;

@@ -1,11 +1,8 @@
 //! Turns the rounds of one failing check into a verdict about this node.
 //!
-//! In a *check*, a peer (the *prober*) resolves a VIP to this node, or connects to the VIP through this node. That probe
-//! is the *test*. A *comparison* adds probes that explain a failed test, such as the same probe through another node.
-//!
-//! A *case* opens with the first round in which a check does not pass, and closes when the check passes again. A check
-//! normally runs once per *cycle* (30 s). While its evidence differs from the verdict, the case is under *review*, and
-//! the check runs in every *round* (1.5 s).
+//! A case opens with the first round in which a check does not pass, and closes when the check passes again. A check
+//! normally runs every 30 s. While its evidence differs from the verdict, the case is under review, and the check runs
+//! in every round (1.5 s).
 //!
 //! For example, a test fails without a comparison (`Suspect`), which opens a case and starts a review. The next eight rounds each find
 //! `NotForwarded`, so the state becomes `Failed` and the review ends. The first later cycle that passes closes the case.
@@ -13,6 +10,8 @@
 //! A pod may limit the rate of SYNs, and count the check's together with those of masqueraded clients. The review of a
 //! port with one pod therefore has a comparison only in the first and the last of those eight rounds. In the *interlude*
 //! between them, the test repeats only if it seems to fail before it reaches the pod.
+//!
+//! [Glossary](crate::glossary): case, check, comparison, review, round, test.
 
 use super::evidence::Evidence;
 use super::probe_set::{Backend, Extent};

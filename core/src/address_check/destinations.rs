@@ -1,10 +1,12 @@
-//! Connects to an owned VIP through the node to which it should move, for the election's *preflights*.
+//! Connects to an owned VIP through the node to which it should move, for the election's preflights.
 //!
 //! For example, the owner n2 is NotReady, and cannot see whether n1 has a pod to forward to. Every 30 s, n2 sends a SYN for
 //! the VIP to n1's MAC address, and the first SYN-ACK ends the preflight. Silence alone proves nothing, because a NetworkPolicy
 //! may hide the pod from the nodes.
 //!
-//! Before the preflight times out, n1 therefore also connects through n2, as a *control*.
+//! Before the preflight times out, n1 therefore also connects through n2, as a control.
+//!
+//! [Glossary](crate::glossary): control, preflight.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

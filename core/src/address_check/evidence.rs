@@ -1,9 +1,8 @@
 //! Interprets the outcomes of one check's probes in one round.
 //!
-//! In the address check, a peer (the *prober*) resolves a VIP by ARP or NDP, or opens TCP connections to one port.
-//! The *test* goes to the VIP through this node, and the *control* goes there through another candidate. This node is
-//! blamed only if the test fails where the control passes, and the other probes of the [`Comparison`] rule out every
-//! other cause. One round proves little, so `case` waits until several agree.
+//! This node is blamed only if the test through it fails while the control through another candidate passes, and the
+//! other probes of the [`Comparison`] rule out every other cause. One round proves little, so `case` waits until
+//! several agree.
 //!
 //! Those other probes go to this node's own address (*link probes*) and its kubelet (the *loss probe*, which measures
 //! packet loss). The [`CrossChecks`] look for a NetworkPolicy or a faulty pod. Both run only after an earlier test has failed.
@@ -15,6 +14,8 @@
 //! For example, 5 of the test's 16 connections get no answer, all 16 of the control's connections are accepted, and the
 //! prober reaches this node and its pods. The round finds `PartlyForwarded`. Had the control lost some too, it would be
 //! inconclusive.
+//!
+//! [Glossary](crate::glossary): comparison, control, prober, round, test.
 
 use super::batch::Batch;
 use super::probe_set::{Comparison, CrossChecks, ProbeSet, Task};

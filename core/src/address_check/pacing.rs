@@ -1,11 +1,12 @@
 //! Limits the traffic of the address check, in which peers resolve this node's VIPs by ARP or NDP and connect to them.
 //!
-//! The check works in *rounds* of 1.5 s. [`Rotation`] spreads the routine checks over the rounds of a *cycle*, in which
-//! each VIP is checked once. A check that fails comes under *review*: it repeats in every round until there is a verdict.
-//! [`ReviewBudget`] limits those repetitions.
+//! [`Rotation`] spreads the routine checks over the rounds of a cycle. A check that fails comes under review, and
+//! repeats in every round until there is a verdict. [`ReviewBudget`] limits those repetitions.
 //!
 //! For example, with a cycle of 20 rounds, a node with 40 VIPs checks two per round. A node with one VIP checks it in
 //! every 20th round, so the first check comes only after 30 s.
+//!
+//! [Glossary](crate::glossary): check, cycle, review, round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,16 +1,13 @@
 //! Chooses the probes that one check sends in one round.
 //!
-//! A *check* either resolves a VIP by ARP or NDP (the stage `Resolve`), or connects to one of its TCP ports (`Connect`).
-//! It runs in *rounds* of 1.5 s, and shows whether clients can use the VIP through this node.
+//! A node cannot test itself from outside, so it asks a peer to act as a client. The prober connects *through* a node
+//! by sending to that node's MAC address. This works whether or not the node owns the VIP.
 //!
-//! A node cannot test itself from outside, so it asks a peer, the *prober*, to act as a client. The prober connects
-//! *through* a node by sending to that node's MAC address. This works whether or not the node owns the VIP.
+//! Every round has a test of the VIP through this node. If the test fails, the fault may still lie elsewhere. The next
+//! rounds therefore add a comparison: the other probes below, each of which rules out one such cause.
 //!
-//! Every round has a *test* of the VIP through this node. If the test fails, the fault may still lie elsewhere. The
-//! next rounds therefore add a *comparison*: the other probes below, each of which rules out one such cause.
-//!
-//! For example, n2 cannot connect to the VIP through n1. It then also connects through n3, as a *control*. If that
-//! fails too, moving the VIP off n1 would not help.
+//! For example, n2 cannot connect to the VIP through n1. It then also connects through n3, as a control. If that fails
+//! too, moving the VIP off n1 would not help.
 //!
 //! | Probe | Sent by | Through | To | Rules out |
 //! |---|---|---|---|---|
@@ -22,7 +19,10 @@
 //! | Own connection | This node's IP stack | Its service proxy | The VIP | Resets that depend on the source, as those of a rate limit do |
 //! | Own connection | This node's IP stack | The pod network | The only pod's own address | A pod that limits or bans this node's address |
 //!
-//! The last three are the *cross-checks*. A port with one pod gets them only after a control has passed, which spares the pod.
+//! The last three are the cross-checks. A port with one pod gets them only after a control has passed, which spares the
+//! pod.
+//!
+//! [Glossary](crate::glossary): check, comparison, control, cross-checks, prober, round, test.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::{IpAddr, SocketAddr};

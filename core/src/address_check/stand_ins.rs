@@ -1,8 +1,10 @@
 //! Answers ARP or NDP requests for a VIP that this node does not own, so that the address check can test this node.
 //!
-//! A hypervisor or switch may filter each address differently, so only a reply for the VIP itself shows whether this node
-//! could announce it. This node *stands in* for the owner for one round at a time, when a speaker that fails its check
-//! asks for that. It replies only to the node that runs the probe, the *prober*, so no client is misled.
+//! A hypervisor or switch may filter each address differently, so only a reply for the VIP itself shows whether this
+//! node could announce it. This node *stands in* for the owner for one round at a time, when a speaker that fails its
+//! check asks for that. It replies only to the node that runs the probe, so no client is misled.
+//!
+//! [Glossary](crate::glossary): prober, round.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,6 +1,8 @@
-//! The gossip messages of the address check, with which a speaker asks a peer (the *prober*) to try its VIPs.
+//! The gossip messages of the address check, with which a speaker asks a peer to probe its VIPs.
 //!
 //! No message is acknowledged, because each is repeated or superseded in the next round of checks, 1.5 s later.
+//!
+//! [Glossary](crate::glossary): address check, prober.
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;

@@ -1,7 +1,7 @@
 //! Chooses the next hops of a node's routes, and enters floating next hops in the election.
 //!
-//! A *floating next hop* is a spare address on the router's segment, which a node advertises in place of its own. If the
-//! node fails, another one answers ARP and NDP for that address, so the router's existing routes keep working.
+//! A node advertises a floating next hop in place of its own address. If the node fails, another one answers ARP and
+//! NDP for that address, so the router's existing routes keep working.
 //!
 //! The speakers elect its owner as for a VIP. Each floating next hop has a *home*: a node that it requests as if by
 //! `ferrolb.io/move-to`. That spreads the next hops one per node, and returns each to its home after a failure.
@@ -10,7 +10,9 @@
 //! addresses. When n1 returns, 192.0.2.201 moves back to it.
 //!
 //! Homes depend only on API objects, so all speakers agree on them. A speaker that has not seen a new next hop yet
-//! takes no part in its election. A *peer* in this module is a router (a BGPPeer).
+//! takes no part in its election.
+//!
+//! [Glossary](crate::glossary): floating next hop.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -8,8 +8,10 @@
 //! withholds it with the reason `NodeDrained`, and n3 with `NoLocalEndpoint`. If n1's pod goes away, no node can
 //! stand in for n2, so n2 advertises the VIP despite the drain.
 //!
-//! A *peer* here is a router (a BGPPeer), and a claim's *holders* are its Services. [`Withheld`] is the reason of one
-//! node, and [`Unannounced`] is the reason of the whole cluster, which the claim's `Announced` condition shows.
+//! A `Peer` is a router. [`Withheld`] is the reason of one node, and [`Unannounced`] is the reason of the whole
+//! cluster, which the claim's `Announced` condition shows.
+//!
+//! [Glossary](crate::glossary): holder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -16,7 +16,7 @@
 //! A receiver that has just started cannot tell a replay from a new datagram. It therefore trusts a sender's counters
 //! only after a handshake, in which the sender echoes the receiver's own boot ID (see `receive.rs`).
 //!
-//! A *boot* is one run of a speaker, and later runs have higher boot IDs.
+//! [Glossary](crate::glossary): boot.
 
 use std::collections::BTreeMap;
 

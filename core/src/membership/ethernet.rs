@@ -15,6 +15,8 @@
 //!
 //! A *frame* here is a gossip datagram sent directly over Ethernet. The rest of the protocol treats both transports
 //! alike.
+//!
+//! [Glossary](crate::glossary): isolated.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -46,8 +48,8 @@ const PEER_TTL: Duration = Duration::from_secs(10);
 /// A *discovery broadcast* searches for missing peers. The group as a whole sends one per interval. A new member that
 /// knows UDP addresses of possible peers tries only those for its first interval.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
-/// Slows down the broadcasts of an *isolated* member, which is one whose last peer has timed out. The interval is the
-/// time in isolation divided by this number, up to [`DISCOVERY_INTERVAL`]. After 10 s, for example, it is 40 ms.
+/// Slows down the broadcasts of an isolated member, once its last peer has timed out. The interval is the time in
+/// isolation divided by this number, up to [`DISCOVERY_INTERVAL`]. After 10 s, for example, it is 40 ms.
 ///
 /// Such a member may answer for VIPs that its peers also own. That misdirects clients from the moment that its switch
 /// port works again until it finds the peers, so it must search often.

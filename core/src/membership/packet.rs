@@ -1,6 +1,6 @@
 //! The packet kinds inside the encrypted envelope.
 //!
-//! A *boot* is one run of a speaker, and later runs have higher boot IDs.
+//! [Glossary](crate::glossary): boot.
 
 use super::identity::{Identity, SenderId};
 use crate::k8s::node::Boot;

@@ -4,8 +4,10 @@
 //! nothing from n2 since counter 40, and asks both n2 and n3. n2 replies with a heartbeat if it can. n3 has received
 //! counter 42 from n2, and replies with `Packet::Heard`. Either reply shows n1 that n2 is alive.
 //!
-//! The *roster* lists the peers that are up, and the *opener*, which decrypts datagrams, knows each peer's latest
-//! one. SWIM (the foca crate) is the slower membership protocol that runs beside the heartbeats.
+//! The *opener*, which decrypts datagrams, knows each peer's latest one. SWIM (the foca crate) is the slower membership
+//! protocol that runs beside the heartbeats.
+//!
+//! [Glossary](crate::glossary): roster.
 
 use std::time::Duration;
 

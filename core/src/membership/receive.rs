@@ -1,14 +1,16 @@
 //! Authenticates incoming datagrams, performs the handshake and dispatches packets.
 //!
-//! An authentic datagram may still be a replay from before this speaker started. Each *boot* (run) of a sender is
-//! therefore *unproven* until it completes a handshake: this speaker sends `Hello` with its own boot ID, and the
-//! sender echoes that ID in `Welcome`, which no older recording can do.
+//! An authentic datagram may still be a replay from before this speaker started. Each boot of a sender is therefore
+//! *unproven* until it completes a handshake: this speaker sends `Hello` with its own boot ID, and the sender echoes
+//! that ID in `Welcome`, which no older recording can do.
 //!
 //! For example, n1 restarts and receives a heartbeat from n2. n1 drops it and sends `Hello`. Once n2's `Welcome` has
 //! arrived, n1 accepts n2's packets, and joins the group through n2.
 //!
-//! The two *transports* are UDP (`Peer::Socket`) and, where UDP is blocked, raw Ethernet frames (`Peer::Neighbor`).
-//! The *roster* lists the peers that are up, and foca is the library that implements the SWIM membership protocol.
+//! The two *transports* are UDP (`Peer::Socket`) and, where UDP is blocked, raw Ethernet frames (`Peer::Neighbor`). The
+//! foca library implements the SWIM membership protocol.
+//!
+//! [Glossary](crate::glossary): boot, roster.
 
 use std::time::Duration;
 

@@ -1,6 +1,8 @@
 //! Reason codes for rejected datagrams.
 //!
-//! A *boot* is one run of a speaker. The *envelope* is the header and authentication tag around a gossip packet.
+//! The *envelope* is the header and authentication tag around a gossip packet.
+//!
+//! [Glossary](crate::glossary): boot.
 
 use super::SenderId;
 use crate::k8s::node::Boot;

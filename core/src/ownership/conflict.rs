@@ -11,8 +11,10 @@
 //! For example, a printer has the address of a new VIP. It replies to the owner's probe, so the VIP is not announced. If
 //! the printer appears only later, the owner keeps the VIP and *defends* it with a gratuitous ARP, at most every 10 s.
 //!
-//! A *split brain* is two owners that receive no gossip from each other. One of them *yields* the link: it stops
-//! answering there, and keeps probing the winner.
+//! A *split brain* is two owners that receive no gossip from each other. One of them yields the link, and keeps probing
+//! the winner.
+//!
+//! [Glossary](crate::glossary): round, yield.
 
 pub(crate) mod checks;
 mod defense;
@@ -154,7 +156,7 @@ impl Conflicts {
         }
     }
 
-    /// Handles the end of a *round*, a series of ARP or NDP probes for the VIP on one link. There are two cases:
+    /// Handles the end of a round of ARP or NDP probes for the VIP on one link. There are two cases:
     ///
     /// - The VIP is new. The round's result counts toward the initial probe.
     /// - The link was yielded. The round ends only when the winner has stopped replying. Returns that node, so that

@@ -3,9 +3,8 @@
 //! One node should answer ARP and NDP for a VIP, even while the API server or most other nodes are unreachable. The
 //! speakers therefore use no lock and no vote. Each ranks the candidates by the same rules, and decides for itself.
 //!
-//! An owner gossips a *record*, which says that it has the VIP. The record has an *epoch*, a number that grows with
-//! every change of owner. Speakers with different information can both take a VIP. When they receive each other's
-//! records, the one with the lower epoch stops answering. Equal epochs have a fixed tie-break.
+//! Speakers with different information can both take a VIP. When they receive each other's ownership records, the one
+//! with the lower epoch stops answering. Equal epochs have a fixed tie-break.
 //!
 //! For example, n1 owns a VIP at epoch 4:
 //!
@@ -25,6 +24,8 @@
 //! | `rebalance` | Which VIP should move to a peer that owns fewer? |
 //! | `epochs` | How do epochs keep growing across restarts and partitions? |
 //! | `isolation` | Which owner wins when an isolated node returns? |
+//!
+//! [Glossary](crate::glossary): epoch, ownership record.
 
 pub(crate) mod epochs;
 pub(crate) mod gain;

@@ -1,4 +1,6 @@
-//! Queues messages and reports for the *driver*: the caller of the election, which does the I/O.
+//! Queues messages and reports for the election's driver.
+//!
+//! [Glossary](crate::glossary): driver.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;

@@ -2,10 +2,10 @@
 //!
 //! Each speaker runs the election on its own copy of what its peers publish:
 //!
-//! - A peer's *profile* describes its node, including its interfaces and its *stage*: `Starting`, `Syncing`, `Ready`
-//!   to take VIPs, or `Draining` before it exits. It is unrelated to the failover profile.
-//! - Its *records* say which VIPs it owns. They form a table whose version grows with each change.
-//! - Its *digest* is a periodic message with the latest versions of both. It reveals any update that was lost.
+//! - A peer's node profile includes its *stage*: `Starting`, `Syncing`, `Ready` to take VIPs, or `Draining` before it
+//!   exits.
+//! - Its ownership records form a table whose version grows with each change.
+//! - Its digests have the latest versions of both, and reveal any update that was lost.
 //!
 //! The copy is kept only while the peer is *live*. Normally *membership*, the failure detector, decides that. But a
 //! peer's messages can arrive before membership reports it up, so each message also makes it live for a short time.
@@ -17,6 +17,8 @@
 //! For example, a digest arrives from the unknown n2, and mentions version 8 of its table of records. n2 is now live,
 //! and is *synced* once the records up to version 8 have arrived. If membership does not report n2 up, and nothing more
 //! arrives for 850 ms, n2 is down and its records are dropped.
+//!
+//! [Glossary](crate::glossary): digest, node profile, ownership record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,8 +1,6 @@
-//! Replicates this node's profile and records to its peers, and requests what is missing of theirs.
+//! Replicates this speaker's node profile and ownership records to its peers, and requests what is missing of theirs.
 //!
-//! The *profile* has a speaker's startup stage and interfaces. The *table* has its *records*: one for each VIP that it
-//! owns or has given up. Both are versioned. A *digest* lists the sender's own versions, and those that it has received
-//! from the recipient.
+//! The node profile and the table of records each have a version, which digests report and acknowledge.
 //!
 //! A change is pushed to every live peer at once, and retransmitted every 15 ms until a digest acknowledges it. The
 //! latest acknowledgment counts even if it is lower than an earlier one: the peer has then lost state.
@@ -12,6 +10,8 @@
 //!
 //! For example, n1 takes a VIP and pushes table version 8, but all copies are lost. n1's next digest mentions version
 //! 8, n2 replies `Have` with version 7, and n1 sends the change again.
+//!
+//! [Glossary](crate::glossary): digest, node profile, ownership record.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;

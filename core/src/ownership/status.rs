@@ -1,12 +1,10 @@
 //! Read-only queries: the plan, each VIP's owner, why this node does not announce it, and the desired claim status.
 //!
-//! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest epoch
-//! wins. The *plan* lists the VIPs that this node answers for. A speaker's gossiped *profile* has its startup stage,
-//! interfaces and health.
-//!
 //! The claim's status only reports the election's result. For example, n2 takes a VIP from the failed n1, and its
 //! [`DesiredStatus`] becomes `Own`. If no node can take the VIP, one speaker's becomes `Clear`, which removes n1's
 //! name.
+//!
+//! [Glossary](crate::glossary): announcement plan, epoch, node profile, ownership record, stance.
 
 mod check;
 pub(super) mod diagnosis;
@@ -202,7 +200,7 @@ impl Ownership {
         self.cluster.steering.steers_all()
     }
 
-    /// Whether a VIP is a control plane VIP. Only those have a *stance*: a local policy for keeping or yielding them.
+    /// Whether a VIP is a control plane VIP. Only those have a stance.
     pub(crate) fn has_stance(&self, vip: IpAddr) -> bool {
         self.cluster.stances.contains_key(&vip)
     }

@@ -1,8 +1,6 @@
 //! The timer queue that the election's components share.
 //!
-//! To *requeue* or *reconcile* a VIP is to apply the election's rules to it again. A speaker's *records* list the VIPs
-//! that it owns, each with an *epoch* that counts the changes of owner. A *digest* is a message with the versions of
-//! the records.
+//! [Glossary](crate::glossary): digest, epoch, ownership record, requeue.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -1,10 +1,8 @@
 //! The intervals and timeouts of the election.
 //!
-//! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest epoch
-//! wins. The candidates for an unowned VIP (an *orphan*) may take it one after another, each in its own time *slot*.
+//! Durations that only one rule uses are constants beside that rule.
 //!
-//! A *digest* is the message with which speakers compare their versions of each other's records. An *offer* asks a peer
-//! to take over a VIP. Durations that only one rule uses are constants beside that rule.
+//! [Glossary](crate::glossary): digest, epoch, offer, orphan, ownership record, slot.
 
 use std::time::Duration;
 

@@ -1,15 +1,13 @@
 //! Carries out a change of this node's ownership of a VIP: taking it, giving it up, or raising its epoch.
 //!
-//! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. Of two records,
-//! the higher epoch wins, then the earlier position in the takeover order, then the lower hash of VIP and node name.
-//!
 //! Each change must reach four places, which [`Transitions`] keeps consistent. Its callers decide when a change is due.
-//! For example, when this node takes a VIP from n1 at epoch 5, it stores the VIP as owned, publishes a record with
-//! epoch 5, adds the VIP to the *plan* (the VIPs that the ARP and NDP responder answers for), and reports a move from
-//! n1.
+//! For example, when this node takes a VIP from n1 at epoch 5, it stores the VIP as owned, publishes an ownership
+//! record with epoch 5, adds the VIP to the announcement plan, and reports a move from n1.
 //!
 //! Publishing a record queues the VIP for reconciliation, which updates the plan. The urgent changes also update the
 //! plan themselves.
+//!
+//! [Glossary](crate::glossary): announcement plan, burst, epoch, isolated, ownership record.
 
 use std::net::IpAddr;
 
@@ -39,12 +37,12 @@ pub(crate) struct Transitions<'a> {
     /// The cluster state comes from a peer rather than from this node's watches.
     pub(crate) uses_snapshot: bool,
     pub(crate) vips: &'a mut Vips,
-    /// After this node was cut off from its peers, *demotes* the records that it created alone: gives them their
-    /// previous epoch, so that the owners that kept serving win.
+    /// After this speaker was isolated, *demotes* the records that it created alone: gives them their previous epoch,
+    /// so that the owners that kept serving win.
     pub(crate) isolation: &'a mut Isolation,
     /// Holds this node's records, and sends them to the peers.
     pub(crate) replicator: &'a mut Replicator,
-    /// Holds the plan. A *burst* is a series of gratuitous ARP or unsolicited NA packets.
+    /// Holds the announcement plan and its bursts.
     pub(crate) planner: &'a mut Planner,
     pub(crate) outbox: &'a mut Outbox,
 }

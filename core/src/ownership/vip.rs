@@ -1,14 +1,13 @@
 //! The state of every known VIP: this node's [`Role`] for it, and its [`History`].
 //!
-//! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest epoch
-//! wins.
-//!
 //! [`Vips`] is also the work queue. A method that applies an input to a VIP marks it *dirty*. The caller later
 //! *reconciles* each dirty VIP, which means applying the election's rules to it.
 //!
-//! For example, the owner n1 fails. On n2, [`Vips::edit_history`] stores the loss and marks the VIP dirty.
-//! Reconciling makes the VIP an *orphan*: one that needs a new owner. Each candidate gets a time *slot* by its rank.
-//! If no better candidate has taken the VIP when n2's slot begins, n2 becomes the owner.
+//! For example, the owner n1 fails. On n2, [`Vips::edit_history`] stores the loss and marks the VIP dirty. Reconciling
+//! makes the VIP an orphan. Each candidate gets a time slot by its rank. If no better candidate has taken the VIP when
+//! n2's slot begins, n2 becomes the owner.
+//!
+//! [Glossary](crate::glossary): epoch, orphan, ownership record, slot.
 
 pub(crate) mod damping;
 pub(crate) mod history;

@@ -1,7 +1,9 @@
 //! What the address check may connect to behind a VIP.
 //!
-//! In the *address check*, speakers open TCP connections to a VIP to test that its owner forwards traffic. They can
-//! also connect to a pod directly, to tell a broken node from a broken application.
+//! The address check connects to a VIP to test that its owner forwards traffic. It can also connect to a pod directly,
+//! to tell a broken node from a broken application.
+//!
+//! [Glossary](crate::glossary): address check.
 
 use std::net::IpAddr;
 use std::ops::Range;

@@ -3,7 +3,7 @@
 //! A snapshot is complete and immutable. The driver rebuilds it from its indexes and replaces the previous
 //! one. During an API server outage, the last one is marked as outdated.
 //!
-//! A claim's *holders* are the Services that its address is allocated to. The *driver* is the speaker's I/O code.
+//! [Glossary](crate::glossary): driver, holder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

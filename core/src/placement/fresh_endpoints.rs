@@ -1,6 +1,6 @@
 //! Tracks the endpoints that became ready so recently that their node's proxy may still drop their traffic.
 //!
-//! Such an endpoint is *fresh* during a grace period, in which nodes with older endpoints are preferred.
+//! Such an endpoint is *fresh* for a short time, in which nodes with older endpoints are preferred.
 //!
 //! For example, a rolling update starts a pod on n2 while the old pod on n1 terminates. [`FreshEndpoints::observe`]
 //! starts the new endpoint's grace period, and [`FreshEndpoints::mark`] flags it in the snapshot. n1 therefore keeps

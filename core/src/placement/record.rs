@@ -3,9 +3,11 @@
 //! When two connected members own the same VIP, the one with the lesser record withdraws immediately. The
 //! order depends only on the records and the VIP, so that every node and architecture agrees on it.
 //!
-//! When an owner fails, the candidates wait for one time *slot* per better candidate before they take the VIP. For
-//! example, the owner at epoch 4 fails, and n2 takes the VIP in slot 0. n3 misses that message, and takes it in slot
-//! 1. Both gossip a record with epoch 5, so the lower slot wins and n3 withdraws.
+//! When an owner fails, the candidates wait for one time slot per better candidate before they take the VIP. For
+//! example, the owner at epoch 4 fails, and n2 takes the VIP in slot 0. n3 misses that message, and takes it in slot 1.
+//! Both gossip a record with epoch 5, so the lower slot wins and n3 withdraws.
+//!
+//! [Glossary](crate::glossary): epoch, ownership record, slot.
 
 use std::cmp::Ordering;
 use std::net::IpAddr;

@@ -1,10 +1,12 @@
-//! A node's local policy for a VIP, called its *stance*: keep it, yield it to a healthier peer, or never own it.
+//! A node's stance on a VIP: keep it, yield it to a healthier peer, or never own it.
 //!
 //! Only the control plane VIP (the address of the Kubernetes API server) has a stance. Its nodes cannot depend on the
 //! API server for shared settings, so each has its own configuration and tells only its own election what to do.
 //!
 //! Their interface settings can differ too. For a VIP with a stance, the election therefore does not use this node's
 //! interface patterns to judge whether a peer is a candidate.
+//!
+//! [Glossary](crate::glossary): stance.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,10 +1,10 @@
 //! A member's versioned table of ownership records, and its replicas on peers.
 //!
-//! A *member* is a speaker in the gossip group, and a *record* is its statement that it owns or has released a VIP.
+//! A *member* is a speaker in the gossip group.
 //!
-//! A record includes the owner's *takeover slot*. All speakers rank the candidates for an unowned VIP. The first has
-//! slot 0 and takes the VIP at once, and each later slot waits a little longer. If two take it at the same epoch, the
-//! lower slot wins.
+//! A record includes the owner's takeover slot. All speakers rank the candidates for an unowned VIP. The first has slot
+//! 0 and takes the VIP at once, and each later slot waits a little longer. If two take it at the same epoch, the lower
+//! slot wins.
 //!
 //! Each change to a [`Table`] gets the next version. [`Changes`] holds every entry whose latest change is in
 //! a range of versions, so a [`Replica`] that is complete up to the start of the range becomes complete up to
@@ -13,6 +13,8 @@
 //!
 //! For example, a replica is complete up to version 3, and the datagram with version 4 is lost. The replica applies
 //! version 5 when it arrives, but stays complete only up to 3 until it gets the changes after 3.
+//!
+//! [Glossary](crate::glossary): ownership record, slot.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

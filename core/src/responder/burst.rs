@@ -12,8 +12,10 @@
 //! For example, a node takes over 100 IPv4 VIPs at the default limit of 50 frames per second. It sends 50 gratuitous
 //! requests at once and 50 a second later. The gratuitous replies and the repeats follow.
 //!
-//! A VIP that is not announced can be probed instead. [`FrameKind::Inquiry`] looks for a conflicting host before
-//! first use. [`FrameKind::Probe`] monitors a *competing owner*, another node to which this one has left the VIP.
+//! A VIP that is not announced can be probed instead. [`FrameKind::Inquiry`] looks for a conflicting host before first
+//! use. [`FrameKind::Probe`] monitors a competing owner to which this node has left the VIP.
+//!
+//! [Glossary](crate::glossary): burst, competing owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

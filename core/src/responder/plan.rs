@@ -3,9 +3,10 @@
 //! The ownership state machine produces a [`Plan`], and announcers reconcile to it. Each plan replaces the
 //! previous one, so a late interface, a restart and a lost event share one code path.
 //!
-//! An *announcer* is the task that runs the ARP and NDP responder of an interface. A *competing owner* is another
-//! node that also answers for a VIP, as when gossip between the two is broken. If this node *yields* the VIP to it,
-//! this node stops answering, and probes the VIP to notice when the other node stops too.
+//! If this node yields a VIP to a competing owner, it stops answering, and probes the VIP to notice when the other node
+//! stops too.
+//!
+//! [Glossary](crate::glossary): announcer, competing owner, yield.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,14 +1,13 @@
-//! Delivers *advisories*, and repeats them until they are acknowledged. An advisory holds what the peers must already
+//! Delivers advisories, and repeats them until they are acknowledged. An advisory holds what the peers must already
 //! know when this speaker fails: how long to wait for it, and the state of its BGP routes.
 //!
 //! For example, n1's BGP session comes up, so n1 sends version 7 of its advisory. The datagram is lost, and n1 repeats it
 //! after 50 ms. n2 then replies with `ack: 7`, and nothing more is sent until the content changes or n2 rejoins.
 //!
-//! A *grace period* is how long peers wait for a silent speaker before they take its VIPs. A *boot* is one run of a
-//! speaker.
+//! A node that has paused asks for an extra grace period. Its own clock may not show the pause, so its peers tell it in
+//! their advisories.
 //!
-//! A *pause* is a freeze of a whole node, as for a VM snapshot. A node that has paused asks for an extra grace period.
-//! Its own clock may not show the pause, so its peers tell it in their advisories.
+//! [Glossary](crate::glossary): advisory, boot, grace period, pause.
 
 mod wire;
 

@@ -1,11 +1,11 @@
 //! Observes absent peers, so that the election can tell a short interruption from a failure.
 //!
 //! Moving a VIP can break its connections. With the failover profile `auto`, a speaker therefore asks its peers for two
-//! *grace periods*: one for a *stall*, in which only the speaker is silent, and one for a *pause*, in which the whole
-//! node is. It asks for the second only if it has paused before. `ownership::election::waits` applies the periods.
+//! grace periods: one for a stall, in which only the speaker is silent, and one for a pause, in which the whole node
+//! is. It asks for the second only if it has paused before. `ownership::election::waits` applies the periods.
 //!
 //! To tell the two apart, the peers send ARP or NDP requests for the silent node's own address. A running kernel
-//! answers those even if the speaker does not. A *boot* is one run of a speaker.
+//! answers those even if the speaker does not.
 //!
 //! A VM's clock may not show a pause, so the peers report it. For example, a snapshot freezes n1 for 2 s:
 //!
@@ -15,6 +15,8 @@
 //!
 //! A network fault looks like a pause. n2 therefore reports one only if it heard a third node during n1's silence, or if
 //! there is no third node. Both n1 and n2 also ignore a silence during which their own links changed.
+//!
+//! [Glossary](crate::glossary): boot, failover profile, grace period, pause, stall.
 
 mod kernel;
 

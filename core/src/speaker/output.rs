@@ -1,7 +1,9 @@
 //! The commands and events that a speaker gives to its driver.
 //!
-//! The speaker protocol does no I/O. Its *driver* owns the sockets, and answers ARP and NDP for the VIPs that the current
-//! [`Plan`] lists. A [`Boot`] identifies one run of a speaker, and should be higher after each restart.
+//! The speaker protocol does no I/O. Its driver owns the sockets, and answers ARP and NDP for the VIPs that the current
+//! [`Plan`] lists. The [`Boot`] ID should be higher after each restart.
+//!
+//! [Glossary](crate::glossary): announcement plan, boot, driver.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

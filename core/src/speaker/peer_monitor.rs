@@ -1,15 +1,15 @@
 //! Passes each peer's arrivals, restarts and failures to three components:
 //!
 //! - [`Grace`] finds out whether a peer has left or failed, and whether its kernel still answers.
-//! - [`RouteMetric`] chooses this node's BGP metric (MED). A router keeps a failed peer's routes until a timer
-//!   expires, so the survivors lower their MED to make it prefer theirs.
-//! - [`Advisories`] exchanges *advisories*, messages with a speaker's grace periods and BGP state. A silent peer
-//!   cannot be asked for these, so every speaker sends them in advance.
-//!
-//! A *grace period* is how long peers wait for a silent speaker before they take its VIPs. A *boot* is one run of a speaker.
+//! - [`RouteMetric`] chooses this node's BGP metric (MED). A router keeps a failed peer's routes until a timer expires,
+//!   so the survivors lower their MED to make it prefer theirs.
+//! - [`Advisories`] exchanges each speaker's grace periods and BGP state. A silent peer cannot be asked for these, so
+//!   every speaker sends them in advance.
 //!
 //! For example, n1's advisory says that its MED is 100. Later n1 loses power. `Grace` finds that it has failed rather
 //! than left, and `RouteMetric` lowers this node's MED to 99.
+//!
+//! [Glossary](crate::glossary): advisory, boot, grace period.
 
 use std::time::Duration;
 

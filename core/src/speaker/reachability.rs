@@ -1,11 +1,10 @@
 //! Finds the links of this node that have a carrier but do not reach their network, as when a switch port lacks a VLAN.
 //!
-//! Gossip tests only the main LAN. On each *second network*, which has VIPs but carries no gossip, a speaker therefore
-//! resolves a few hosts by ARP or NDP in every round. The best host that answers is its *reference host*: a router, or
-//! else a client, or else a peer. For example, n1's port lacks a VLAN:
+//! Gossip tests only the main LAN. On each second network, a speaker therefore resolves a few hosts by ARP or NDP in
+//! every round. The best host that answers is its reference host. For example, n1's port lacks a VLAN:
 //!
 //! 1. No router answers n1, so it asks its peers for their reference hosts. n2 names the router.
-//! 2. n1 probes that router. After five rounds in which it answers n2 but not n1, n1 declares its own link *cut off*.
+//! 2. n1 probes that router. After five rounds in which it answers n2 but not n1, n1 declares its own link cut off.
 //! 3. n1 repeats that verdict to its peers for as long as it holds, and owns the network's VIPs only as a last resort.
 //!
 //! ARP and NDP cannot show two other faults. Each needs a [`RouteCheck`], which the driver (the caller that does the
@@ -31,6 +30,8 @@
 //! | `misplacement` | A link is on the main LAN by mistake |
 //! | `split` | A link is on the wrong VLAN |
 //! | `routes` | A node lacks a default route |
+//!
+//! [Glossary](crate::glossary): control, cut off, last resort, main link, reference host, round, second network.
 
 mod link;
 mod misplacement;
@@ -188,7 +189,7 @@ impl Reachability {
             }
 
             // If hosts do not answer, either they or this link may be down. To tell which, ask the peers for a host
-            // that answers them (a *control*). Link indexes differ between nodes, so a VIP names the network.
+            // that answers them, to use as a control. Link indexes differ between nodes, so a VIP names the network.
             if link.needs_control()
                 && let Some(&vip) = link.network.vips.first()
             {

@@ -9,8 +9,7 @@
 //! each time. The metric is also stored in the NodeState, because a failed node's routes can outlast a restart of all
 //! other speakers.
 //!
-//! A *peer* in this module is another speaker, not a router. A *boot* is one run of a speaker. A peer's *grace
-//! period* is how long it has asked the others to wait when it falls silent.
+//! [Glossary](crate::glossary): boot, grace period, peer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

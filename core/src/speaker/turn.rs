@@ -1,6 +1,6 @@
-//! Tracks the progress of a *turn*: one pass in which the speaker reads its sockets, fires its timers and applies its plan.
+//! Tracks the progress of a turn, in which the speaker reads its sockets, fires its timers and applies its plan.
 //!
-//! The *plan* lists the VIPs for which to answer ARP and NDP. The *driver* is the caller, which does the I/O.
+//! [Glossary](crate::glossary): announcement plan, driver, turn.
 
 /// Maximum datagrams per turn, so that a flood cannot starve the timers.
 pub(super) const MAX_RECEIVES: usize = 4096;

@@ -1,8 +1,8 @@
 //! `drain`, `undrain` and `move`: set the annotations that speakers obey, and wait for the handovers.
 //!
-//! For example, `move web n2` *pins* the Service's address by setting `ferrolb.io/move-to: n2` on its claim, and
-//! polls until the claim names n2 as the owner. The plugin runs the speakers' eligibility rules first
-//! ([`Placement`]), so that it does not wait for a move that an *obstacle*, such as a missing interface, rules out.
+//! For example, `move web n2` *pins* the Service's address by setting `ferrolb.io/move-to: n2` on its claim, and polls
+//! until the claim names n2 as the owner. The plugin runs the speakers' eligibility rules first ([`Placement`]), so
+//! that it does not wait for a move that cannot happen, as when the node lacks an interface.
 
 mod routes;
 

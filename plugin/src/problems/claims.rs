@@ -1,8 +1,9 @@
 //! Finds addresses that clients cannot resolve to a node.
 //!
-//! The main evidence is the `Announced` condition of the address's claim. For example, if it is false with the
-//! reason `NoInterface`, the finding repeats its message and adds the interfaces that the nodes do have. A claim's
-//! *holders* are the Services that it is allocated to.
+//! The main evidence is the `Announced` condition of the address's claim. For example, if it is false with the reason
+//! `NoInterface`, the finding repeats its message and adds the interfaces that the nodes do have.
+//!
+//! [Glossary](ferrolb_core::glossary): holder.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -1,11 +1,12 @@
 //! Finds the problems between networks: nodes that are cut off or lack a default route, and asymmetric replies.
 //!
-//! A reply is asymmetric if it leaves by another interface than the request arrived on, so that a router may drop
-//! it. A node's *main* link is the one with its InternalIP.
+//! A reply is asymmetric if it leaves by another interface than the request arrived on, so that a router may drop it.
 //!
 //! For example, a VIP is on a VLAN at eth1, and its owner's default route is on eth0. A request from another
 //! network arrives on eth1, but the reply leaves by eth0. The fix is a *gateway* in the pool's `spec.gateways`: the
 //! VLAN's router, through which the datapath then sends the replies.
+//!
+//! [Glossary](ferrolb_core::glossary): main link.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -1,8 +1,10 @@
 //! The BGPPeers and BGPAdvertisements, and the addresses and sessions that they concern.
 //!
-//! An address passes three stages. It *uses* BGP if a BGPAdvertisement *covers* it, by selecting its pool and one
-//! of its Services (the claim's *holders*). It is *exported* to that advertisement's peers of its IP family. It
-//! counts as *advertised* once a node has an established session for it.
+//! An address passes three stages. It *uses* BGP if a BGPAdvertisement *covers* it, by selecting its pool and one of
+//! its Services. It is *exported* to that advertisement's routers of its IP family. It counts as *advertised* once a
+//! node has an established session for it.
+//!
+//! [Glossary](ferrolb_core::glossary): holder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,12 +1,14 @@
 //! Compatibility with proxies of version 0.4, so that connections stay open during a rolling upgrade.
 //!
-//! Current proxies record which node has each flow, and tell each other with packets called *notices*. A 0.4 proxy
-//! has no such flow tables, and differs as follows:
+//! Current proxies record which node has each flow, and tell each other with notices. A 0.4 proxy has no such flow
+//! tables, and differs as follows:
 //!
 //! - It finds a flow by passing the packet along the 32 oldest nodes, so it misses flows on newer nodes.
 //! - Its Lease does not say for which ports it still has flows, so its peers assume that it may for every port.
 //! - It sends copies of UDP datagrams, which serve as notices, but nothing about clients with session affinity.
 //! - It can leave only a whole Service to kube-proxy, and not a single client.
+//!
+//! [Glossary](ferrolb_core::glossary): flow table, notice.
 
 use ferrolb_crds::datapath::FamilyDetails;
 

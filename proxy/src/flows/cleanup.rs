@@ -10,8 +10,9 @@
 //! For example, a UDP Service's only pod is replaced, and kube-proxy learns of the new pod first. It takes a client's
 //! flow and masquerades it. [`Cleanup::update`] then sees the new endpoint, and [`Cleanup::reclaim`] returns that flow.
 //!
-//! A *frontend* is a VIP with a protocol and a port. Its *step* says how its new flows are forwarded: directly, with
-//! masquerading, or by kube-proxy. Each [`Stale`] value selects conntrack entries to delete.
+//! Each [`Stale`] value selects conntrack entries to delete.
+//!
+//! [Glossary](ferrolb_core::glossary): best step, frontend, step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;

@@ -1,17 +1,19 @@
 //! Decides when this node repeats its notices, and whether it may have missed notices of its peers.
 //!
 //! A datagram does not show whether its flow is new. A node that does not know the flow treats it as new, and may
-//! choose another pod. The flow's node therefore sends its peers a *notice*, which says that the flow is there. The
-//! same applies to a client with session affinity.
+//! choose another pod. The flow's node therefore sends its peers a notice. The same applies to a client with session
+//! affinity.
 //!
 //! The nftables rules make notices by copying the client's packets, so an idle client causes none. The proxy makes up
-//! for that with a *replay*: it sends a notice for each flow and client of a Service port.
+//! for that with a replay: it sends a notice for each flow and client of a Service port.
 //!
 //! For example, a Service scales up to n3, which changes the hash that places new flows. n1 and n2 replay the port at
 //! once, and twice more, so n3 passes their flows on to them.
 //!
 //! A node that has just started or was cut off has a *gap*: it has missed notices. Until 2 s after the gap, its rules
 //! pass each unknown flow from peer to peer, in case one has its conntrack entry.
+//!
+//! [Glossary](ferrolb_core::glossary): notice, replay.
 
 use std::collections::BTreeMap;
 use std::mem;

@@ -1,19 +1,19 @@
-//! Finds each Service port's *tracking nodes*: the nodes that may have conntrack entries of its flows.
+//! Finds each Service port's tracking nodes, to which a packet of an unknown flow may belong.
 //!
-//! A packet must reach the node that has its flow's conntrack entry. After a VIP moves, the new owner may not know
-//! that node. The rules then *search*: they pass the packet from node to node until one knows the flow. A search
-//! visits only the tracking nodes, which keeps it short in a large cluster. A node is one in any of these cases:
+//! A packet must reach the node that has its flow's conntrack entry. After a VIP moves, the new owner may not know that
+//! node. The rules then search for it. A search visits only the tracking nodes, which keeps it short in a large
+//! cluster. A node is a tracking node in any of these cases:
 //!
 //! - It has an endpoint of the port.
 //! - It owns the VIP, and its kube-proxy serves the port.
 //! - It has no endpoint, but still has flows. Its proxy then lists the port as *retained* in its Lease.
 //!
-//! A node also tells peers which flows it has, by sending them *notices*: copies of the flows' packets. The peers
-//! that get a port's notices are its *audience*. This module derives the audiences, and chooses the peers that get
-//! liveness probes.
+//! This module also derives the audience of each port's notices, and chooses the peers that get liveness probes.
 //!
 //! For example, a TCP Service's pod moves from n2 to n3. n3 is [`Stage::New`] for 500 ms, and then `Current`. n2 is
 //! `Former` for 10 s. After that, it remains a tracking node only while its Lease lists the port as retained.
+//!
+//! [Glossary](ferrolb_core::glossary): audience, liveness probe, notice, search, tracking node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;

@@ -12,12 +12,14 @@
 //! 3. This node translates the destination to the peer's address, where it would normally use a pod's.
 //! 4. If the probe passes the node's filters, the proxy's rules record that and drop it.
 //!
-//! A *round* tests several source addresses at once. Two of its probes are *controls*, which the firewall in question
-//! would not affect. A failure counts only if both pass.
+//! A round tests several source addresses at once. Two of its probes are controls, and a failure counts only if both
+//! pass.
 //!
 //! For example, n1 forwards only packets from the cluster's own addresses. It drops the probes from the client's
 //! address and from an arbitrary one, and passes the probe from n2's address. n2 does forward a datagram from the
 //! arbitrary address. After four such rounds, n1 has a [`Firewall::blocked_vip`].
+//!
+//! [Glossary](ferrolb_core::glossary): control, round.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;

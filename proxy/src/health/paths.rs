@@ -4,13 +4,15 @@
 //! looks spoofed. They bypass conntrack in the output hook. And a firewall between the nodes sees only one direction of
 //! their connection, because replies go straight to the client.
 //!
-//! A *round* imitates such packets: it sends a SYN and an ACK for a VIP's port to the peer, whose rules send both back.
-//! Separate *liveness probes*, which are ordinary UDP, show whether the peer is up. A lost round counts against the
-//! path only while the peer answers those.
+//! A round imitates such packets: it sends a SYN and an ACK for a VIP's port to the peer, whose rules send both back.
+//! Separate liveness probes, which are ordinary UDP, show whether the peer is up. A lost round counts against the path
+//! only while the peer answers those.
 //!
 //! For example, a hypervisor's stateful firewall passes the SYN, but drops the ACK because it saw no SYN-ACK. The
 //! rounds then speed up from one to four a second, and the 16th failure blocks the path with the cause
 //! `StatefulFirewall`. Had the SYN vanished too, the cause would be `SourceFilter`: an IP filter or an eBPF datapath.
+//!
+//! [Glossary](ferrolb_core::glossary): liveness probe, path probe, round, verdict.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -73,7 +75,7 @@ struct Path {
     /// The latest value of [`Target::is_dead`].
     is_dead: bool,
     state: State,
-    /// Counts the rounds' outcomes. It has a *verdict*, the cause, once enough rounds in a row have failed.
+    /// Counts the rounds' outcomes. It has a verdict, the cause, once enough rounds in a row have failed.
     evidence: Evidence<Cause>,
     /// When the path was last seen without a verdict.
     last_unblocked: Duration,

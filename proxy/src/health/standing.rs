@@ -4,8 +4,10 @@
 //! up, so it misses changes that its peers know of. An API server outage does not count, because every proxy and
 //! kube-proxy is then equally outdated.
 //!
-//! A node on *standby* gets new flows only if no other node can serve them. For example, a proxy whose credentials are
-//! revoked goes on standby after 2 s. After 70 s it is *stale*, and its rules leave new flows to kube-proxy.
+//! For example, a proxy whose credentials are revoked goes on standby after 2 s. After 70 s it is *stale*, and its
+//! rules leave new flows to kube-proxy.
+//!
+//! [Glossary](ferrolb_core::glossary): standby, standing.
 
 use std::time::Duration;
 

@@ -1,18 +1,15 @@
 //! The kinds of chain, and their names in the kernel.
 //!
-//! Only one node *tracks* a flow, which means that it has the conntrack entry. Other nodes *record* that node in a
-//! map, and forward the flow's packets to it. Without a record, a *search* passes a packet from node to node to find
-//! the entry. To *sample* a flow is to list it in a set that the proxy's failure detectors read.
+//! Only one node *tracks* a flow, which means that it has the conntrack entry. Other nodes *record* that node in a map,
+//! and forward the flow's packets to it. Without a record, a search finds the entry. To *sample* a flow is to list it
+//! in a set that the proxy's failure detectors read.
 //!
 //! For example, a SYN passes `BeforeConntrack`, `Follow`, `Prerouting`, `Steer`, `Assign` and `FirstHop` on the VIP's
 //! owner. The pod's node takes it in `Keep`, and picks a pod in `Translate`.
 //!
-//! Some chains handle the proxies' own packets:
+//! Some chains handle the proxies' own packets: liveness probes, path probes, trials and proxy heartbeats.
 //!
-//! - A *liveness probe* is a datagram that a peer's rules answer, which shows that the peer and its rules are there.
-//! - A *path probe* imitates a steered packet. It goes to a peer, whose rules send it back.
-//! - A *trial* is a set of probes that imitate a client on its way to a pod on this node.
-//! - A *proxy heartbeat* tells the rules that the sender's proxy is running.
+//! [Glossary](ferrolb_core::glossary): liveness probe, path probe, proxy heartbeat, search, trial.
 
 use std::fmt;
 use std::net::IpAddr;

@@ -1,9 +1,10 @@
 //! Computes one node's nftables rulesets for one IP family, as a pure function of a [`Steering`].
 //!
-//! A connection must survive the loss of any node but its pod's. So the *entry node*, where a client's packet arrives,
-//! forwards it unchanged, and only the pod's node translates it and keeps a conntrack entry. Any other node must be
-//! able to find that node again. `three-nodes.nft` shows the rules, and [`terms`] explains the notation that builds
-//! them.
+//! A connection must survive the loss of any node but its pod's. So the entry node forwards a client's packet
+//! unchanged, and only the pod's node translates it and keeps a conntrack entry. Any other node must be able to find
+//! that node again. `three-nodes.nft` shows the rules, and [`terms`] explains the notation that builds them.
+//!
+//! [Glossary](ferrolb_core::glossary): entry node, flow table, notice, permit, search.
 //!
 //! # Example
 //!
@@ -11,8 +12,8 @@
 //! 2. A hash selects n3 ([`groups`]). n1 records that in its flow table, and forwards the SYN ([`nodes`]).
 //! 3. n3 translates the SYN to a local pod ([`local`]), whose replies go straight to the client.
 //! 4. n1 dies, and the next segment arrives on n2. n2 tries the hash. If that now selects another node, the segment
-//!    visits each node that may track it, in a *search* ([`pipeline`]).
-//! 5. n3 recognizes the segment, and sends a copy to n2 as a *notice*. n2 records n3 in its own flow table.
+//!    visits each node that may track it, in a search ([`pipeline`]).
+//! 5. n3 recognizes the segment, and sends a copy to n2 as a notice. n2 records n3 in its own flow table.
 //!
 //! [`ports`] and [`affinity`] add what is specific to a Service port. [`clients`] and [`routed`] amend the finished
 //! chains. [`probes`] and [`replies`] plan separate tables.
@@ -61,8 +62,8 @@ pub(crate) fn plan(steering: Steering<'_>, forwarding: Forwarding) -> Ruleset {
     ruleset
 }
 
-/// Adds the *permits*: set elements without which the rules do not steer on an interface. They expire unless the
-/// proxy renews them, so steering survives a restart but ends after an uninstall.
+/// Adds the permits to steer on each interface. They expire unless the proxy renews them, so steering survives a
+/// restart but ends after an uninstall.
 ///
 /// An interface in `away` has lost its addresses, perhaps only with its carrier, and keeps its permits. A stale node,
 /// whose watches have failed for long, gets no permit for new flows. Those go to kube-proxy.

@@ -4,12 +4,10 @@
 //! state into some. The rules fill the others, to remember flows or to show the proxy what they have seen. For
 //! example, the proxy lists n3 in `Live`. The rules then forward a SYN to n3, and record that in `Connections`.
 //!
-//! A *frontend* is a VIP with a protocol and a port. Only the node of a flow's pod has the flow's NAT state, so the
-//! other nodes must find that node. In a *search*, a packet visits each of the frontend's *tracking nodes*, which are
-//! the nodes that may have its conntrack entry. The flow's node can also send its peers a *notice*: a copy of a
-//! packet, from which they learn where the flow is.
+//! Only the node of a flow's pod has the flow's NAT state, so the other nodes must find that node. They search the
+//! frontend's tracking nodes for it, or learn it from a notice.
 //!
-//! A *trial* is a set of probes with which the proxy imitates clients, to find firewalls and routes that block them.
+//! [Glossary](ferrolb_core::glossary): frontend, notice, search, tracking node, trial.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,8 +1,9 @@
 //! The states of the other nodes, and what each means for their traffic.
 //!
 //! Liveness probes decide the state. A peer that fails goes from `Up` through `Suspect` to `Down`, and returns through
-//! `Answering` and `Joining`. A *search* passes the packet of an unknown flow from node to node, to find the one that
-//! has its conntrack entry. If none has, the connection is reset.
+//! `Answering` and `Joining`. If a search finds no node with a flow's conntrack entry, the connection is reset.
+//!
+//! [Glossary](ferrolb_core::glossary): liveness probe, search, standby.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

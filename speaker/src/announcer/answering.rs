@@ -1,8 +1,9 @@
 //! Tracks the VIPs that are being answered. Logs `vip_announced` before the first frame of a VIP and
 //! `vip_withdrawn` after the last.
 //!
-//! The *plan* is the election's list of the VIPs that this node should announce. This table shows which of them the
-//! interfaces' tasks actually answer ARP or NDP for.
+//! This table shows which VIPs of the announcement plan the interfaces' tasks actually answer ARP or NDP for.
+//!
+//! [Glossary](ferrolb_core::glossary): announcement plan.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,11 +1,12 @@
 //! The event loop of one interface, which restarts with backoff when a socket fails.
 //!
-//! The task applies the *plan*, which is the election's list of VIPs to announce, and answers ARP and NDP requests.
-//! The [`Responder`] decides which frames to send and when. [`Installed`] combines it with the interface's sockets,
-//! and lasts until one of them fails.
+//! The task applies the election's announcement plan, and answers ARP and NDP requests. The [`Responder`] decides which
+//! frames to send and when. [`Installed`] combines it with the interface's sockets, and lasts until one of them fails.
 //!
 //! For example, eth0 is set down and up again, which makes its sockets fail. The task drops `Installed`, waits 50
 //! ms, takes new sockets and announces the VIPs again. If eth0 stays down for another second, the task ends.
+//!
+//! [Glossary](ferrolb_core::glossary): announcement plan, responder.
 
 use std::io;
 use std::sync::Arc;

@@ -1,13 +1,15 @@
 //! Caches claims, pools, Nodes and EndpointSlices, and builds `ClusterState` from them.
 //!
 //! Each `ClusterState` is a *snapshot*, and replaces the election's previous one. A *view* is the part of an object
-//! that is cached. A claim's *holders* are the Services that it is allocated to.
+//! that is cached.
 //!
 //! With policy Local, the owner must be a node with a pod, so the election needs the EndpointSlices. Snapshots do not
 //! wait for that list, because that would delay all other VIPs too. Until it arrives:
 //!
 //! - A new claim with policy Local is left out.
 //! - One that was in the last snapshot stays in, without endpoints. Its VIP does not move.
+//!
+//! [Glossary](ferrolb_core::glossary): holder.
 
 mod check_targets;
 mod pool_edits;

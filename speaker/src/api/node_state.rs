@@ -13,8 +13,9 @@
 //! therefore current whenever the speaker's pod runs, and the proxy's part disappears when the datapath is
 //! disabled.
 //!
-//! The *proxy* is this node's `ferrolb-proxy`, which runs the datapath. *Observations* are what the gossip and
-//! election thread has seen of peers and links.
+//! The *proxy* is this node's `ferrolb-proxy`, which runs the datapath.
+//!
+//! [Glossary](ferrolb_core::glossary): observations.
 
 mod collector;
 mod faults;

@@ -3,11 +3,12 @@
 //! The status only reports the election; announcements do not depend on it. A status with a higher epoch is newer
 //! and is never overwritten.
 //!
-//! A *diagnosis* is the `Announced` condition, which says why no node announces the address. Both the controller
-//! and a speaker may write it.
+//! Both the controller and a speaker may write the diagnosis, which is the `Announced` condition.
 //!
-//! The *epoch* is a counter that rises with each change of owner. For example, n2 takes a VIP over at epoch 8 and
-//! patches a status that names n1 at epoch 7. If n1 still wants to write epoch 7, it gets no patch.
+//! For example, n2 takes a VIP over at epoch 8 and patches a status that names n1 at epoch 7. If n1 still wants to
+//! write epoch 7, it gets no patch.
+//!
+//! [Glossary](ferrolb_core::glossary): diagnosis, epoch.
 
 use std::sync::Arc;
 

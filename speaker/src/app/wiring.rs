@@ -1,14 +1,15 @@
 //! Connects the components: channels, readiness, metrics and admin routes.
 //!
 //! There are three components:
-//! - The *source* supplies the cluster state, and stores the election's results. It runs on the API thread, and
-//!   uses the API server or, for the control plane VIP, only flags.
-//! - The *protocol* task runs gossip and the election. Its output is the *plan*, the list of VIPs to announce.
-//! - The *announcer* answers ARP and NDP according to the plan.
+//! - The cluster source supplies the cluster state, and stores the election's results. It runs on the API thread.
+//! - The protocol task runs gossip and the election. Its output is the announcement plan.
+//! - The announcer answers ARP and NDP according to the plan.
 //!
 //! A component's *ports* are its ends of the channels. For example, a new claim goes from the source through
 //! `cluster` to the election. If this node wins, `plan` takes the VIP to the announcer, and `reports` takes the
 //! claim's new status back to the source.
+//!
+//! [Glossary](ferrolb_core::glossary): announcement plan, announcer, cluster source, protocol thread.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

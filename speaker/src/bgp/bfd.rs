@@ -1,8 +1,8 @@
 //! Runs BFD sessions on the current thread's runtime.
 //!
-//! BGP's hold timer takes seconds to notice a dead neighbor, and BFD is much faster. For example, with an interval
-//! of 100 ms and a multiplier of 3, [`BfdHandle::failed`] completes 300 ms after the router's last packet, and the
-//! peer's task closes its BGP session. The state machine is in `ferrolb_core`; this module adds sockets and timers.
+//! BGP's hold timer takes seconds to notice a dead neighbor, and BFD is much faster. For example, with an interval of
+//! 100 ms and a multiplier of 3, [`BfdHandle::failed`] completes 300 ms after the router's last packet, and the
+//! router's task closes its BGP session. The state machine is in `ferrolb_core`; this module adds sockets and timers.
 //!
 //! The sessions of one local address and port share a listener and its task, which end with the last of them. Peers
 //! with the same addresses share a session, because the router cannot tell two apart (RFC 5882, section 2).

@@ -5,15 +5,13 @@
 //!  Cluster state -------------------------------+--> Snapshot --> BGP thread --> Statuses --> NodeState
 //! ```
 //!
-//! Terms:
-//! - A *BGP-only* VIP has no layer 2 advertisement, and thus no election and no owner.
-//! - A *floating next hop* is an address in a BGPPeer's `spec.nextHops`. The election gives it an owner like a
-//!   layer 2 VIP, so that the routes through it fail over by ARP or NDP.
-//! - A *diagnosis* is a claim's `Announced` condition, which says why no node serves the VIP. One speaker, the
-//!   *reporter*, writes the diagnoses of all claims.
+//! A *BGP-only* VIP has no layer 2 advertisement, and thus no election and no owner. One speaker, the *reporter*,
+//! writes the diagnoses of all claims.
 //!
 //! For example, 192.0.2.10 is BGP-only, and a BGPPeer has the floating next hop 10.0.0.200. [`Bgp::apply`] gives
 //! the BGP thread both addresses, and leaves only 10.0.0.200 to the election.
+//!
+//! [Glossary](ferrolb_core::glossary): diagnosis, floating next hop.
 
 mod objects;
 mod pools;

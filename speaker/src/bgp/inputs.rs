@@ -1,7 +1,8 @@
-//! The inputs that the BGP peer tasks get from the other threads, and the routes that follow from them.
+//! The inputs that the routers' tasks get from the other threads, and the routes that follow from them.
 //!
-//! A *floating next hop* is an address in a BGPPeer's `spec.nextHops`. It moves between nodes like a layer 2 VIP,
-//! and a node uses it only while it answers ARP or NDP for it.
+//! A node uses a floating next hop only while it answers ARP or NDP for it.
+//!
+//! [Glossary](ferrolb_core::glossary): floating next hop.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! Metrics of the BGP sessions. A peer's series exist only while it selects this node.
+//! Metrics of the BGP sessions. A router's series exist only while it selects this node.
 
 use std::collections::BTreeSet;
 

@@ -4,13 +4,15 @@
 //! The rules translate the control plane VIP to the node's own address. They are built from a [`Delivery`], which
 //! says whether this node owns the VIP, among other things. They have two further jobs:
 //!
-//! - They *relay*. After a move, the new owner gets segments of connections that it does not know. It copies them to
-//!   the previous owner, which may only have paused.
+//! - They relay. After a move, the new owner gets segments of connections that it does not know. It copies them to the
+//!   previous owner, which may only have paused.
 //! - They *admit*. Some firewalls accept every translated connection. The rules therefore show such a firewall each
 //!   client's first packet untranslated, and translate only for the clients that it accepts.
 //!
 //! For example, n2 takes the VIP from a silent n1. Its rules relay to n1, and record those connections in the set
 //! [`WAITING`]. If n1 stays away, the next `Delivery` has no relay, and [`Table::apply`] sends each client a reset.
+//!
+//! [Glossary](ferrolb_core::glossary): relay.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

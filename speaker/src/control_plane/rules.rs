@@ -3,7 +3,7 @@
 //! The VIP is translated to the node's own address rather than added to an interface. The kernel then never answers
 //! ARP for it, and neither the kubelet nor the CNI can mistake it for the node's own address.
 //!
-//! Besides that DNAT, the rules *relay*. After the VIP moves from n1 to n2, existing connections still end on n1, but
+//! Besides that DNAT, the rules relay. After the VIP moves from n1 to n2, existing connections still end on n1, but
 //! their segments arrive at n2. n2's conntrack does not know them, so n2 copies them to n1. Once n2 stops relaying, it
 //! resets those connections.
 //!
@@ -18,6 +18,8 @@
 //! Every node has rules. For example, a client's SYN to port 6443 of the VIP is translated to the node's address, on
 //! the owner and on a healthy non-owner alike. An ACK of an unknown connection is dropped by a non-owner, and relayed
 //! or reset by the owner.
+//!
+//! [Glossary](ferrolb_core::glossary): relay.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

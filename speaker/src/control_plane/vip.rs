@@ -3,9 +3,11 @@
 //! Each update has three steps. [`Vip::observe`] collects the facts, the `policy` module decides on a [`Handling`],
 //! and [`Vip::deliver`] turns that into nftables rules that translate the control plane VIP to the node's address.
 //!
-//! A migration from kube-vip or keepalived (`--take-over`) needs more care. Those programs put the VIP on an
-//! interface of one node, the *legacy owner*. A program such as HAProxy may listen there on the VIP itself.
-//! Translation would cut its ports off, so they stay *unmapped*, and work only on the legacy owner.
+//! A migration from kube-vip or keepalived (`--take-over`) needs more care. Those programs put the VIP on an interface
+//! of one node, the legacy owner. A program such as HAProxy may listen there on the VIP itself. Translation would cut
+//! its ports off, so they stay *unmapped*, and work only on the legacy owner.
+//!
+//! [Glossary](ferrolb_core::glossary): legacy owner.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -1,16 +1,15 @@
 //! Runs one boot of a [`Speaker`] on real sockets, timers and channels. The speaker decides the order of all work.
 //!
-//! A *boot* is one instance of the state machine. A *turn* is one pass of the event loop, in which the speaker
-//! reads its datagrams and runs its timers. A *stall* is a gap between turns that this process measures itself, and
-//! a *pause* is a silence of this node that its peers report afterward.
+//! This process measures a stall itself, as a gap between turns. It learns of a pause afterward, from its peers.
 //!
-//! [`Ports`] has the channels to the other components. The *announcer* answers ARP and NDP for the VIPs in the
-//! speaker's *plan*. The *source* is the task that supplies the cluster state, normally from the API server. The
-//! driver sends it *status reports*, which say what to write to the claims' status.
+//! [`Ports`] has the channels to the other components. The driver sends the announcer the announcement plan. It sends
+//! the cluster source *status reports*, which say what to write to the claims' status.
 //!
 //! For example, the timer fires because an owner's heartbeat is overdue. In that turn the speaker asks for the
 //! queued datagrams, takes the VIP, and outputs a new plan and gossip for its peers. The driver executes each
 //! output, and then reports the new owner.
+//!
+//! [Glossary](ferrolb_core::glossary): announcement plan, announcer, boot, cluster source, pause, stall, turn.
 
 use std::io;
 use std::net::SocketAddr;

@@ -2,8 +2,10 @@
 //!
 //! An interface without working sockets counts as down, because an owner must be able to answer.
 //!
-//! The *source* supplies the cluster state, usually from the API server. In that state, `interfaces` are this
-//! node's working links, and `away` has the subnets of those that are down.
+//! In the state that the cluster source supplies, `interfaces` are this node's working links, and `away` has the
+//! subnets of those that are down.
+//!
+//! [Glossary](ferrolb_core::glossary): cluster source.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,11 +1,12 @@
 //! Derives the desired claim status from the election, and reports only changes.
 //!
 //! A *report* is the status that this node wants a claim to have, or `None` once it has nothing to say about that
-//! claim. The API thread writes it. A *diagnosis* is a condition that says why a VIP has no owner, and the *epoch*
-//! is a counter that rises with each change of owner.
+//! claim. The API thread writes it.
 //!
 //! For example, this node takes a VIP over, and reports itself as the owner once. When a peer later takes the VIP,
 //! this node reports `None`, and leaves the status to that peer.
+//!
+//! [Glossary](ferrolb_core::glossary): diagnosis, epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

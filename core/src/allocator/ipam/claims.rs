@@ -1,11 +1,12 @@
 //! Applies stored claims to the allocation: displaced holders, reservations and address conflicts.
 //!
-//! The allocator decides in memory first, and writes the claim afterward. An *intended holder* is a Service that such
-//! a decision has given the address. The stored claim can disagree, for example because another leader wrote it
-//! first. An intended holder that loses the address this way is *displaced*.
+//! The allocator decides in memory first, and writes the claim afterward. The stored claim can disagree, for example
+//! because another leader wrote it first. An intended holder that loses the address this way is *displaced*.
 //!
 //! For example, this leader decides on 192.0.2.10 for Service A, but then the watch delivers a claim that gives
 //! the address to B. Unless the two can share, A is displaced, and is requeued to get another address.
+//!
+//! [Glossary](crate::glossary): intended holder.
 
 use std::net::IpAddr;
 use std::sync::Arc;

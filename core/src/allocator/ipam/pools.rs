@@ -3,9 +3,10 @@
 //! A deleted pool keeps its claims for a grace period, so that recreating it moves no address. It
 //! allocates nothing meanwhile.
 //!
-//! A Service that requests no pool first tries the *restricted* pools, which admit only certain Services, and
-//! then the *open* pools, which admit all. A *restore* is the recreation of pools from a backup, one after
-//! another.
+//! A Service that requests no pool first tries the restricted pools that admit it, and then the open pools. A *restore*
+//! is the recreation of pools from a backup, one after another.
+//!
+//! [Glossary](crate::glossary): open pool, restricted pool.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -3,9 +3,10 @@
 //! A restored claim waits for its Services and its pool, and a restored Service waits for its pool. The deadlines
 //! follow from creation times, so a new leader computes the same ones.
 //!
-//! For example, a claim is restored a minute before its *holder*, the Service that it lists. A claim without its
-//! Service would normally be released. This one keeps listing the Service, which gets its old address when it
-//! arrives.
+//! For example, a claim is restored a minute before the Service that it lists. A claim without its Service would
+//! normally be released. This one keeps listing the Service, which gets its old address when it arrives.
+//!
+//! [Glossary](crate::glossary): holder.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -5,10 +5,12 @@
 //! usual release, so none has two holders, but they skip the quarantine. Services that wait for each other's part of a
 //! quota form a cycle too.
 //!
-//! For example, Service A holds .1 and requests .2, while B holds .2 and requests .1. Both are *blocked*. The swap
-//! makes A give up .1 and B give up .2, and each takes the other's address once it is released.
+//! For example, Service A holds .1 and requests .2, while B holds .2 and requests .1. Both are blocked. The swap makes
+//! A give up .1 and B give up .2, and each takes the other's address once it is released.
 //!
 //! No swap is stored in the API. A new leader finds either the cycle or a released address, and continues from there.
+//!
+//! [Glossary](crate::glossary): blocked Service.
 
 mod moves;
 mod pool_requests;

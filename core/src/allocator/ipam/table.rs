@@ -5,13 +5,14 @@
 //!
 //! To see what an update has changed, the table takes a *summary* of the address before and after it. The summary has
 //! everything that the derived data depends on. That includes the *charge*: the pool and the counter, such as
-//! "assigned", under which the address is counted. It also includes the *offer*: the terms on which another Service
-//! may share the address.
+//! "assigned", under which the address is counted. It also includes the `Offer`, with the sharing terms on which
+//! another Service may share the address.
 //!
-//! For example, an update makes a Service the first *holder* of a free address, which allocates the address to
-//! it. The table compares the summaries from before and after, takes the address off the free list, and counts it
-//! as assigned. It also marks the address and its pool *dirty*, so that the caller rechecks the objects that
-//! depend on them.
+//! For example, an update makes a Service the first holder of a free address. The table compares the summaries from
+//! before and after, takes the address off the free list, and counts it as assigned. It also marks the address and its
+//! pool *dirty*, so that the caller rechecks the objects that depend on them.
+//!
+//! [Glossary](crate::glossary): holder, sharing terms.
 
 pub(crate) mod address;
 mod availability;

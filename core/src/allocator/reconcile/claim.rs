@@ -3,21 +3,22 @@
 //! The write order prevents double allocation: an address enters a Service's status only after the
 //! claim lists the Service, and the claim drops the Service only after the address left its status.
 //!
-//! A write that timed out, or one from a previous leader, may still arrive at the API server. It could release a
-//! claim whose address a Service has just been given. The controller therefore first *fences* the claim by writing to
-//! it. That changes the resource version, so the delayed write fails its version check.
+//! A write that timed out, or one from a previous leader, may still arrive at the API server. It could release a claim
+//! whose address a Service has just been given. The controller therefore first fences the claim by writing to it, so
+//! that the delayed write fails.
 //!
 //! For example, the creation of a claim times out. The next reconcile reads the claim, and finds that it exists.
 //! The one after that updates its timestamp to fence it. Only then may the address enter the Service's status.
 //!
-//! A *holder* is a Service that an address is allocated to. `state.holders` has the holders that the allocator
-//! has decided on, and this module makes `claim.spec.holders` match. The `gate` tells when a former holder may be
-//! dropped.
+//! `state.holders` has the holders that the allocator has decided on, and this module makes `claim.spec.holders` match.
+//! The `gate` tells when a former holder may be dropped.
 //!
 //! A replica can lose the leadership unawares while its watches have stalled. It then does not know the newest
 //! Services, and would take their claims for unused. The sign of this is a direct read that returns a version of a
 //! claim which the watch has not delivered (`is_ahead_of_watch`). That claim is not released until the watch catches
 //! up.
+//!
+//! [Glossary](crate::glossary): fence, holder.
 
 pub(crate) mod events;
 mod held;

@@ -18,7 +18,9 @@
 //! and joins the election. It polls n1 every 2 s, and drops the snapshot when its own watches work. In the released
 //! message names, *facts* are the cluster state.
 //!
-//! A peer's *profile* is the description of itself that it gossips. Its `follows_api` says whether its watches work.
+//! In a peer's node profile, `follows_api` says whether its watches work.
+//!
+//! [Glossary](crate::glossary): node profile.
 
 use std::sync::Arc;
 use std::time::Duration;

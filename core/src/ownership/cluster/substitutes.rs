@@ -1,11 +1,13 @@
-//! Tracks the *substitutes*: the speakers that could own a VIP in place of an excluded or drained node. Such a node is a
-//! *last resort*, and owns a VIP only if no substitute can.
+//! Tracks the speakers that could own a VIP in place of an excluded or drained node. Such a node owns a VIP only if no
+//! substitute can.
 //!
 //! A speaker still counts for a while after it has gone. Otherwise an excluded node, such as a kubeadm control plane,
 //! would take every VIP when it is briefly isolated.
 //!
 //! For example, the only worker n2 fails. It remains a substitute for 3 s, and only then does the excluded n1 take its
 //! VIPs.
+//!
+//! [Glossary](crate::glossary): last resort, substitute.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Probes a new VIP for an existing user before announcing it (RFC 5227 section 2.1, RFC 4862 section 5.4).
 //!
 //! For example, a printer replies to the probe for a new VIP, so the VIP is not announced. The owner repeats the probe
-//! in *rounds*, until a round on each of its links gets no reply. If the Service gets a different address meanwhile,
-//! the claim stays without *holders* (Services), only so that probing continues.
+//! in rounds, until a round on each of its links gets no reply. If the Service gets a different address meanwhile, the
+//! claim stays without holders, only so that probing continues.
 //!
 //! Only a VIP that was never announced is probed, so a failover does not wait. Two things show an earlier
 //! announcement: the peers' gossip, and an epoch (the count of owners) above 0 in the claim's status.
@@ -11,6 +11,8 @@
 //!
 //! The user enables probing on the pool, but speakers read `detects_conflicts` from the claim. This lets the
 //! controller exempt an address that its Service already had, which only the controller knows.
+//!
+//! [Glossary](crate::glossary): holder, round.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

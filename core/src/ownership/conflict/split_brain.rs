@@ -5,17 +5,18 @@
 //! 1. Each sees the other's gratuitous ARP. It *probes* the VIP with an ARP request, and gets the other's reply.
 //! 2. They cannot run the election, but both can compute a hash of the VIP and each node's name. n1's hash is lower,
 //!    and wins.
-//! 3. n2 *yields* the link: it is silent there until n1 stops answering or gossip returns. n2 still tells its own
-//!    peers that it is the owner, so that they do not take over.
+//! 3. n2 yields the link: it is silent there until n1 stops answering or gossip returns. n2 still tells its own peers
+//!    that it is the owner, so that they do not take over.
 //!
-//! If gossip works, the election settles the conflict instead. So if n2 has heard from n1 recently, it first requests
-//! a *digest*, a gossip message that speakers send periodically and on request. It yields only if none arrives in
-//! time.
+//! If gossip works, the election settles the conflict instead. So if n2 has heard from n1 recently, it first requests a
+//! digest by gossip. It yields only if none arrives in time.
 //!
 //! A node must reply to probes in order to win. One that only announces cannot hear clients either, as on a
 //! unidirectional fiber.
 //!
 //! The winner need not run a speaker. A Node on which another program answers for the VIP looks the same on the wire.
+//!
+//! [Glossary](crate::glossary): digest, yield.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,8 +1,7 @@
 //! Keeps epochs from going backward, by sharing the highest known epoch of each VIP.
 //!
-//! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest epoch
-//! wins. A new owner must therefore exceed every earlier epoch, or an outdated record could beat its own. An owner
-//! that learns of a higher epoch *raises* its own above it.
+//! The ownership record with the highest epoch wins. A new owner must therefore exceed every earlier epoch, or an
+//! outdated record could beat its own. An owner that learns of a higher epoch *raises* its own above it.
 //!
 //! Owners also write their epoch to the claim's status. An owner that sees a higher one there is *outbid*.
 //!
@@ -12,6 +11,8 @@
 //!
 //! For example, n1 releases a VIP at epoch 7, so no owner's record has that epoch. n3 starts, downloads the 7 from n2,
 //! and takes the VIP at epoch 8. In the released message names, a *floor* is such a highest known epoch.
+//!
+//! [Glossary](crate::glossary): epoch, ownership record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,7 +1,6 @@
 //! Makes a node that was isolated lose its VIPs to the owners that kept serving.
 //!
-//! Each owner gossips a *record* for its VIP. Of two records, the higher *epoch* wins, which grows with each change of
-//! owner. Then the lower *slot* wins: the node's position in the takeover order, normally 0 to 8.
+//! Of two ownership records, the higher epoch wins, and then the lower slot, which is normally 0 to 8.
 //!
 //! A node that hears no peer cannot tell a blocked switch port from dead peers. It takes over their VIPs either way,
 //! at a higher epoch. If its port was blocked, those records would later beat the owners that served the clients all
@@ -25,6 +24,8 @@
 //! raises the epoch by 2 if it is the former owner, and by 4 if clients reached it. For example, n1 owns a VIP
 //! at epoch 4, and n2 takes it at 5. When they meet again, n1 bids 6 and wins. Had clients reached only n2, n2 would
 //! win with 9.
+//!
+//! [Glossary](crate::glossary): epoch, isolated, ownership record, slot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,11 +1,13 @@
 //! Delays the handover of a NotReady owner that has lost the API server, and cannot see whether another node has a pod.
 //!
-//! During such a *preflight*, the address check connects to the VIP through the destination. If the owner's own pod is
+//! During such a preflight, the address check connects to the VIP through the destination. If the owner's own pod is
 //! probably still ready, a connection would prove nothing, so the owner only waits for that pod's eviction.
 //!
 //! For example, n1 has a VIP and its only pod, and loses the API server. The pod keeps serving through n1, while the other
 //! nodes refuse connections. n1 keeps the VIP until n2 forwards a SYN to the pod's replacement. A VIP with only UDP ports
 //! cannot be tried, and moves after 5 minutes.
+//!
+//! [Glossary](crate::glossary): address check, preflight.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,18 +1,17 @@
-//! Decides when this node takes an *orphan*: a VIP that has a claim, no live owner, and no reason to wait for its
-//! former owner (see `waits`).
+//! Decides when this node takes an orphaned VIP. `waits` has already decided not to wait for its former owner.
 //!
-//! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest epoch
-//! wins. A node's *load* is the number of VIPs that it owns.
+//! A node's *load* is the number of VIPs that it owns.
 //!
-//! There is no vote. Every speaker ranks the candidates in the same way, and a candidate's position is its *slot*.
-//! The first slot begins at once, and each later one 50 ms after the previous one ([`Timing::slot`]). A candidate
-//! takes the VIP if it is still an orphan when the candidate's slot begins. The type `Turn` holds this node's slot
-//! and its timing.
+//! There is no vote. Every speaker ranks the candidates in the same way, which gives each its slot. The first slot
+//! begins at once, and each later one 50 ms after the previous one ([`Timing::slot`]). A candidate takes the VIP if it
+//! is still an orphan when the candidate's slot begins. The type `Turn` holds this node's slot and its timing.
 //!
 //! For example, n1 fails while it owns a VIP at epoch 4, and the ranking is n3, n2. n3 takes the VIP at epoch 5, and its
 //! record cancels n2's takeover. If n3 has failed too, n2 takes the VIP after 50 ms.
 //!
 //! An orphan passes through [`mark_orphan`], [`Takeovers::rank`], [`turn_at`] and [`next_term`], in that order.
+//!
+//! [Glossary](crate::glossary): digest, epoch, isolated, orphan, ownership record, slot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -255,8 +254,7 @@ fn awaits_record(vip: IpAddr, orphan: &Orphan, vips: &Vips, peers: &Peers) -> bo
     if former_owner(vip, vips).is_none() {
         return true;
     }
-    // Peers regularly send a *digest*, a message with the current version of their records. A missing record shows up
-    // there, so wait for a fresh digest from every peer.
+    // A missing record shows up in a peer's periodic digest, so wait for a fresh digest from every peer.
     !peers.all_sent_digest_after(orphan.since)
 }
 
@@ -409,9 +407,9 @@ fn explains_takeover(loss: &Loss, highest: Epoch) -> bool {
 
 /// The state to remember before a takeover, so that the takeover can be undone.
 ///
-/// A node that is cut off from all peers (*isolated*) believes that they have failed, and takes their VIPs at higher
-/// epochs. On reconnecting, it would win against owners that never stopped serving. It therefore goes back to the
-/// epoch that is saved here (see `isolation`).
+/// An isolated node believes that all its peers have failed, and takes their VIPs at higher epochs. On reconnecting, it
+/// would win against owners that never stopped serving. It therefore goes back to the epoch that is saved here (see
+/// `isolation`).
 pub(crate) fn previous_ownership(
     vip: IpAddr,
     claim: &ClaimInfo,

@@ -1,7 +1,7 @@
 //! Decides whether a VIP waits before it changes owner, and stores each VIP's current [`Wait`].
 //!
-//! Moving a VIP breaks its connections, unless it is *steered*: the datapath then carries them. A move is also useless
-//! if all the VIP's pods are on the node that has failed. So there are two kinds of wait:
+//! Moving a VIP breaks its connections, unless the datapath steers them. A move is also useless if all the VIP's pods
+//! are on the node that has failed. So there are two kinds of wait:
 //!
 //! - [`unowned`]: the owner is gone but may return soon, so the other nodes do not take its VIP yet.
 //! - [`owned`]: the owner keeps a VIP although another node ranks higher.
@@ -9,11 +9,13 @@
 //! A wait is decided again whenever its VIP is reconciled, so it can end before its deadline.
 //! `docs/contributing/election.md` has a table of the rules.
 //!
-//! A *grace period* is the time that a former owner gets to return. Each speaker tells its peers in advance which
-//! grace periods it wants. It asks for none unless the user has given it the failover profile `auto`.
+//! Each speaker tells its peers in advance which grace periods it wants. It asks for none unless the user has given it
+//! the failover profile `auto`.
 //!
 //! For example, n1 has that setting, and its speaker hangs. Its kernel still forwards connections, and answers n2's
 //! ARP probes. Taking a VIP that is not steered would break those connections, so n2 first waits 4.5 s.
+//!
+//! [Glossary](crate::glossary): failover profile, grace period, steered.
 
 pub(crate) mod owned;
 mod unowned;

@@ -1,11 +1,13 @@
 //! Handles changes of the cluster state: the claims, pools, Nodes and pods, and this node's interfaces.
 //!
 //! The state normally comes from this speaker's API watches. While those do not work, it comes from a *snapshot*: a
-//! copy of a peer's state. Either way, the handlers *requeue* the VIPs that may be affected, and `reconcile` then
-//! applies the election's rules to them.
+//! copy of a peer's state. Either way, the handlers requeue the VIPs that may be affected, and `reconcile` then applies
+//! the election's rules to them.
 //!
 //! For example, a new claim requeues only its own VIP. A new Node label can change the candidates of any VIP, so it
 //! requeues them all, and the unowned ones are ranked again.
+//!
+//! [Glossary](crate::glossary): node profile, requeue, substitute.
 
 use std::sync::Arc;
 
@@ -142,8 +144,8 @@ impl Ownership {
         self.vips.requeue_owned_if(|vip| candidates.may_prefer_peer(vip));
     }
 
-    /// Updates the *substitutes*: the speakers that could own a VIP in place of an excluded or drained node. Such a
-    /// node is a candidate only while it has no substitute.
+    /// Updates the speakers that could own a VIP in place of an excluded or drained node. Such a node is a candidate
+    /// only while it has no substitute.
     pub(super) fn update_substitutes(&mut self, now: Time) {
         let ready = self
             .speakers()
@@ -158,7 +160,7 @@ impl Ownership {
         }
     }
 
-    /// Publishes the *node profile*, which peers need to rank this node: its lifecycle stage, interfaces and health.
+    /// Publishes the node profile, which peers need to rank this node: its lifecycle stage, interfaces and health.
     pub(super) fn update_profile(&mut self) {
         let cluster = self.cluster.state();
         let old = self.replicator.profile();

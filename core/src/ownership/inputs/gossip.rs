@@ -1,13 +1,13 @@
 //! Handles membership events and the peers' messages.
 //!
-//! Each speaker publishes a *profile*, with its lifecycle stage, interfaces and health, and a *record* for each VIP
-//! that it owns. A record's *epoch* grows with every change of owner, and the highest wins. A *digest* lists the
-//! versions of the profile and records that its sender has published and received. A `Boot` identifies one run of a
-//! speaker's process.
+//! Each speaker publishes a node profile, and an ownership record for each VIP that it owns. Its digests reveal a lost
+//! update of either.
 //!
 //! For example, n2's `Changes` message has a record at epoch 5 for a VIP that this node owns at epoch 4. This node
 //! marks n2 live, stores the record, stops answering, and acknowledges with a digest. If membership later reports n2
 //! down, its records are dropped, and reconciling their VIPs starts the takeover.
+//!
+//! [Glossary](crate::glossary): boot, digest, epoch, node profile, ownership record.
 
 use std::net::IpAddr;
 

@@ -1,8 +1,10 @@
 //! Handles the findings of the speaker's health checks about this node and its peers.
 //!
-//! A changed finding *requeues* the VIPs that it may affect, and `reconcile` then applies the election's rules to them.
+//! A changed finding requeues the VIPs that it may affect, and `reconcile` then applies the election's rules to them.
 //! For example, this node's switch port loses its VLAN. [`Ownership::set_cut_off`] stores the link and requeues every
 //! VIP. Reconciliation finds that this node is no longer a candidate for the VIPs on that link, and hands them over.
+//!
+//! [Glossary](crate::glossary): cut off, requeue, stance.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -23,8 +25,7 @@ use crate::time::Time;
 const ROUTE_CONFIRMATION: Duration = Duration::from_secs(3);
 
 impl Ownership {
-    /// Replaces this node's *stance* on each control plane VIP: whether it keeps the VIP even if a peer is healthier,
-    /// yields it to such a peer, or never takes it.
+    /// Replaces this node's stance on each control plane VIP.
     pub(crate) fn set_stances(&mut self, now: Time, stances: Stances) {
         if self.cluster.stances != stances && !self.lifecycle.has_left() {
             self.vips

@@ -1,12 +1,13 @@
 //! Handles observations of ARP and NDP traffic for the VIPs that this node owns.
 //!
 //! They come from this node's *probes*, which ask whether another host answers for a VIP, from other hosts' own
-//! packets, and from the *checks* in which a peer resolves a VIP as a client would. The module `conflict` decides how
-//! to react.
+//! packets, and from the checks in which a peer resolves a VIP as a client would. The module `conflict` decides how to
+//! react.
 //!
 //! For example, a peer's check gets a reply from a printer. This node reports that, and sends a gratuitous ARP to win
-//! its clients back. If it sees a second owner that gossip does not reach, one of the two *yields* the link: it stops
-//! answering there.
+//! its clients back. If it sees a second owner that gossip does not reach, one of the two stops answering on that link.
+//!
+//! [Glossary](crate::glossary): check, yield.
 
 use std::net::IpAddr;
 

@@ -4,8 +4,7 @@
 //! unless another is earlier. When it passes, `Timer::Vip` queues the VIP, and the reconciliation at the end of
 //! [`Ownership::handle_timeout`] applies the election's rules to it again.
 //!
-//! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest
-//! epoch wins. A *digest* is a summary of a speaker's records, from which its peers notice that they have missed one.
+//! [Glossary](crate::glossary): digest, epoch, ownership record, substitute.
 
 use crate::ownership::Ownership;
 use crate::ownership::candidates::Candidates;
@@ -75,8 +74,8 @@ impl Ownership {
                     self.vips.requeue_owned();
                 }
             }
-            // An excluded or drained node is a candidate only if no other speaker (a *substitute*) could own the VIP.
-            // One speaker has now been gone too long to count as a substitute.
+            // An excluded or drained node is a candidate only if no other speaker could own the VIP. One speaker has
+            // now been gone too long to count as a substitute.
             Timer::Substitutes => self.update_substitutes(now),
             // Send the periodic digests.
             Timer::Digest => self.replicator.send_digests(now, timers),

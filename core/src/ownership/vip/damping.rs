@@ -9,6 +9,8 @@
 //!
 //! - A move that the user has just requested. If the requested node later fails, the VIP's return is no such move.
 //! - A move to a new pod's node, or a return before any pod serves. Neither breaks a connection.
+//!
+//! [Glossary](crate::glossary): epoch, steered.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -154,9 +156,9 @@ impl HoldDown {
     }
 }
 
-/// The backoff for raising an owner's *epoch*, the number that decides between competing owners. An owner that learns
-/// of a higher epoch is *outbid*, and raises its own above it. Two owners that cannot reach each other may still see
-/// each other's epochs, in the claim's status or through a third peer. Without a backoff, they would raise continuously.
+/// The backoff for raising an owner's epoch. An owner that learns of a higher epoch is *outbid*, and raises its own
+/// above it. Two owners that cannot reach each other may still see each other's epochs, in the claim's status or
+/// through a third peer. Without a backoff, they would raise continuously.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct RaiseBackoff {
     raises: u32,

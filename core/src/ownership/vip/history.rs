@@ -1,11 +1,12 @@
 //! Tracks a VIP's current and past owners, its highest epoch, and the deletion of its claim.
 //!
-//! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest epoch
-//! wins. For example, n1 owns a VIP at epoch 4 and fails. The history then has no owner, and a [`Loss`] with n1, epoch
-//! 4 and `NodeDown`. From that, n2 knows which node to wait for, and that it must take the VIP at epoch 5.
+//! For example, n1 owns a VIP at epoch 4 and fails. The history then has no owner, and a [`Loss`] with n1, epoch 4 and
+//! `NodeDown`. From that, n2 knows which node to wait for, and that it must take the VIP at epoch 5.
 //!
 //! If n2 later sees the claim deleted after resource version 900, it gossips that version as a *tombstone*. n3, whose
 //! watch lags and still shows version 900, then does not take the VIP.
+//!
+//! [Glossary](crate::glossary): epoch, ownership record.
 
 use std::net::IpAddr;
 use std::time::Duration;

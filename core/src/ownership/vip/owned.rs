@@ -1,14 +1,13 @@
 //! The state of a VIP that this node owns.
 //!
-//! Each owner gossips a *record* for its VIP, with an *epoch* that grows with every change of owner. The highest epoch
-//! wins.
-//!
-//! To hand a VIP over, the owner sends a peer an *offer* with the next epoch. The peer accepts by gossiping its own
-//! record at that epoch. The old owner keeps answering until that record arrives.
+//! To hand a VIP over, the owner sends a peer an offer with the next epoch. The peer accepts by gossiping its own
+//! ownership record at that epoch. The old owner keeps answering until that record arrives.
 //!
 //! For example, this node takes a VIP from n1 at epoch 5, which starts its [`Term`]. When the user drains the node, its
 //! [`Handover`] goes from `None` to `Queued`, and to `Offered` with the target n3 and epoch 6. When n3's record
 //! arrives, this node drops the whole [`Owned`].
+//!
+//! [Glossary](crate::glossary): epoch, offer, ownership record.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;

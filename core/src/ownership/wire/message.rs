@@ -3,11 +3,9 @@
 //! Each fits in one datagram and is useful on its own, because any may be lost, duplicated or reordered. The
 //! encrypted envelope identifies the sender and its instance. `codec.rs` defines the wire format.
 //!
-//! A speaker's *table* holds its records: the VIPs that it owns or has given up. Some released names use older terms:
-//! *floors* are the highest known epochs, and *facts* are the cluster state.
+//! Some released names use older terms: *floors* are the highest known epochs, and *facts* are the cluster state.
 //!
-//! A record's *epoch* grows with every change of the VIP's owner, and the highest wins. In a *check*, a speaker
-//! resolves a peer's VIP by ARP or NDP, as a client would.
+//! [Glossary](crate::glossary): check, digest, epoch, node profile, ownership record.
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;

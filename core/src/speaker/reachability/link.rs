@@ -1,17 +1,17 @@
 //! Probes the hosts on one second network (a network that has VIPs but carries no gossip) by ARP or NDP.
 //!
 //! A link can have a carrier and still not reach its network, as when its switch port lacks the VLAN. Gossip does not
-//! notice, because it uses the node's *main link*. Unanswered probes alone prove nothing either, because the probed
-//! host may be down. So the node compares its results with those of its peers.
+//! notice, because it uses the node's main link. Unanswered probes alone prove nothing either, because the probed host
+//! may be down. So the node compares its results with those of its peers.
 //!
-//! Probes go out in *rounds* of 400 ms. A router is a *better* host than a client, and a client better than a peer,
+//! Probes go out in rounds of 400 ms. A router is a *better* host than a client, and a client better than a peer,
 //! because its reply shows more about whether clients can reach this node.
 //!
-//! The best host that answered in the last round is this node's *reference host*. The best reference host that a peer
-//! has reported is the *control*: it is known to be up, so it should answer this node too. Each round probes the
-//! reference host, a better control, and any other known host that would be better.
+//! The best reference host that a peer has reported serves as the control: it is known to be up, so it should answer
+//! this node too. Each round probes this node's reference host, a better control, and any other known host that would
+//! be better.
 //!
-//! Three detectors use the replies, and each can declare the link *cut off*:
+//! Three detectors use the replies, and each can declare the link cut off:
 //!
 //! - [`Verdict`]: the control answers a peer, but not this node.
 //! - [`Misplacement`]: the link is on the main link's LAN by mistake. To find out, it sends a frame (the *echo*) to
@@ -23,6 +23,8 @@
 //!
 //! For example, only a peer answers this node, while another peer reports the router. The router becomes the control. If it
 //! ignores this node's probes in five rounds, the link is cut off, and its VIPs move to other nodes.
+//!
+//! [Glossary](crate::glossary): control, cut off, main link, reference host, round.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -9,9 +9,11 @@
 //!
 //! 1. n1 sends a frame, the *echo*, from eth1 to eth0. It arrives, so both are on one segment, which may be intended.
 //! 2. n2 reports that its own link to the VLAN *works*: a router or a client answers there.
-//! 3. n1 probes n2's link from eth1, once per *round* of 400 ms. A reply would show that n2 is wired the same way.
+//! 3. n1 probes n2's link from eth1, once per round of 400 ms. A reply would show that n2 is wired the same way.
 //! 4. Four rounds pass without a reply. The working network is thus on a segment that eth1 does not reach. eth1 counts
-//!    as *cut off*, so that the network's VIPs move away.
+//!    as cut off, so that the network's VIPs move away.
+//!
+//! [Glossary](crate::glossary): cut off, main link, round, second network.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -1,9 +1,11 @@
-//! Lists this node's *second networks*, which have a VIP but do not carry its gossip, with their routers and peers.
+//! Lists this node's second networks, with their routers and peers.
 //!
-//! The *main link* is the one on the subnet of the node's InternalIP. Gossip already shows whether that link works.
+//! The main link is left out, because gossip already shows whether it works.
 //!
 //! For example, a node has its InternalIP on eth0, and 10.0.20.5/24 on eth1. The VIP 10.0.20.100 makes eth1's LAN a second
 //! network. Unless the pool lists gateways, the speaker tests eth1 by probing the likely routers 10.0.20.1 and 10.0.20.254.
+//!
+//! [Glossary](crate::glossary): main link, second network, stance.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
@@ -178,7 +180,7 @@ pub(super) fn find(ownership: &Ownership, gateways: &Gateways) -> BTreeMap<IfInd
     networks
 }
 
-/// Only the control plane VIP has a *stance*: an instruction to the election to keep, yield or abstain from a VIP.
+/// Only the control plane VIP has a stance.
 fn is_control_plane_vip(vip: IpAddr, ownership: &Ownership) -> bool {
     ownership.has_stance(vip)
 }

@@ -6,8 +6,10 @@
 //! 1. Each node sends ARP requests to the *next peer* in name order. n1 gets no reply from n2, so the network may be
 //!    *split* into two VLANs. That does not yet show which node is on the wrong one.
 //! 2. n1 queries the router over IP. The reply *proves* that n1 is on the right VLAN, and n1 tells its peers.
-//! 3. n2 then probes n1 and queries the router. A *round* (400 ms) without a reply from either is a *miss*. After four
-//!    misses, n2 declares its link *cut off*, so that the network's VIPs move away.
+//! 3. n2 then probes n1 and queries the router. A round (400 ms) without a reply from either is a *miss*. After four
+//!    misses, n2 declares its link cut off, so that the network's VIPs move away.
+//!
+//! [Glossary](crate::glossary): cut off, round, second network.
 
 use std::net::IpAddr;
 

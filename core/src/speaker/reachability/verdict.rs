@@ -1,7 +1,7 @@
 //! Decides whether a link is cut off, by comparing the hosts that answer this node with those that answer its peers.
 //!
-//! In each round, every node probes hosts on the link by ARP or NDP. The best host that answers is the node's *reference
-//! host*: a router is better than a client, and a client is better than another node.
+//! In each round, every node probes hosts on the link by ARP or NDP. The best host that answers is the node's reference
+//! host: a router is better than a client, and a client is better than another node.
 //!
 //! A round is a *miss* for this node if both of these hold:
 //! - A peer reports a better reference host than this node has.
@@ -9,6 +9,8 @@
 //!
 //! For example, a hypervisor's uplink lacks a VLAN, so this VM hears only a peer on the same hypervisor, while other nodes
 //! hear the router. Five misses cut the link off. Five rounds in a row with a reply from a client or the router restore it.
+//!
+//! [Glossary](crate::glossary): cut off, reference host, round.
 
 use std::time::Duration;
 

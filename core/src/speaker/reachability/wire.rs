@@ -3,8 +3,10 @@
 //! They are extensions 2 and 3 of `docs/contributing/gossip.md`. Link indexes differ between nodes, so a message
 //! identifies a network by one of its VIPs.
 //!
-//! A *second network* has VIPs but carries no gossip. Each speaker probes hosts there by ARP or NDP. If a host answers its
-//! peers but not itself, it concludes that its own link is *cut off*.
+//! Each speaker probes hosts on its second networks by ARP or NDP. If a host answers its peers but not itself, it
+//! concludes that its own link is cut off.
+//!
+//! [Glossary](crate::glossary): cut off, reference host, second network.
 
 use std::net::IpAddr;
 

@@ -1,8 +1,9 @@
 //! Each node's role for one address.
 //!
-//! These are the rows of the table in `explain`. A node owns the address, advertises it by BGP, could take it over,
-//! or *withholds* it because of an *obstacle*, such as being drained. A candidate that is a *last resort* gets the
-//! address only if no better candidate is left.
+//! These are the rows of the table in `explain`. A node owns the address, advertises it by BGP, could take it over, or
+//! is ineligible for a reason such as being drained.
+//!
+//! [Glossary](ferrolb_core::glossary): last resort.
 
 use std::net::IpAddr;
 

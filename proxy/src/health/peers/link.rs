@@ -3,11 +3,13 @@
 //! The connections of a `Down` peer are reset. A node that was only unplugged must not do that when its link returns,
 //! so while it doubts its own link, it treats those peers as `Unreachable`, which resets nothing.
 //!
-//! In a two-node cluster, no third node can settle the question, so *strays* do: TCP segments of connections that this
-//! node does not know. They show that the silent peer's clients reach this node.
+//! In a two-node cluster, no third node can settle the question, so stray TCP segments do. They show that the silent
+//! peer's clients reach this node.
 //!
 //! For example, n2 loses power, and its VIP moves to n1. n2's clients now send their segments to n1. One grace period
 //! after the first of them, n1 accepts that n2 is `Down`. Had n1 been cut off instead, no stray would have arrived.
+//!
+//! [Glossary](ferrolb_core::glossary): stray.
 
 use std::time::Duration;
 

@@ -3,12 +3,11 @@
 //! A peer's nftables rules answer the probes, not its proxy. Rules outlive their proxy, so an answer alone shows only
 //! that the peer's kernel runs. Two mechanisms reveal a stopped proxy:
 //!
-//! - *Proxy heartbeats* reveal it within a second. Each proxy sends them to its own rules and to its peers' rules.
-//!   Rules that hear their own proxy answer none. Once they stop hearing it, they are on *standby*, and signal that
-//!   by answering the peers' heartbeats.
-//! - *Permits* reveal a long absence. A [`Permit`] is an expiring nftables element that the proxy keeps renewing.
-//!   Without a proxy, the permit to steer `New` flows expires after 30 s, and the one for `Established` flows ten
-//!   minutes later. Each probe names a permit, and the rules answer only while they have it.
+//! - Proxy heartbeats reveal it within a second. Rules that hear their own proxy answer none. Once they stop hearing
+//!   it, they are on standby, and signal that by answering the peers' heartbeats.
+//! - Permits reveal a long absence. Without a proxy to renew it, the [`Permit`] to steer `New` flows expires after
+//!   30 s, and the one for `Established` flows ten minutes later. Each probe names a permit, and the rules answer only
+//!   while they have it.
 //!
 //! | The peer | Its state |
 //! |---|---|
@@ -19,7 +18,7 @@
 //! | Answers again after being `Down` | `Answering`, then `Joining`, then `Up` |
 //! | Has no rules | `Absent` |
 //!
-//! In a *round*, this proxy sends probes and collects the replies. The configured *probe interval* is the unit of the
+//! In a round, this proxy sends probes and collects the replies. The configured *probe interval* is the unit of the
 //! thresholds, and a round lasts from half to one and a half intervals. A proxy heartbeat that is due goes out at the
 //! start of a round.
 //!
@@ -29,6 +28,8 @@
 //! For example, with the default settings, a peer reboots. It is `Suspect` within 200 ms, and `Down` after 5 s. Its new
 //! kernel has no rules, and *refuses* probes with an ICMP error. If its proxy starts within two minutes, the peer
 //! returns through `Answering`. Otherwise it is `Absent`, and the Services with pods on it fall back to kube-proxy.
+//!
+//! [Glossary](ferrolb_core::glossary): liveness probe, permit, proxy heartbeat, round, standby.
 
 use std::time::Duration;
 

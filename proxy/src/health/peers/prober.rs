@@ -13,11 +13,13 @@
 //! - A proxy [`Heartbeat`] tests the process. Each proxy sends heartbeats to its own rules and to its peers' rules.
 //!   Rules that have recently had one from their own proxy answer none.
 //!
-//! For example, n2's proxy stops. Its last heartbeat expires in n2's rules, which puts n2 on *standby*. The rules now
+//! For example, n2's proxy stops. Its last heartbeat expires in n2's rules, which puts n2 on standby. The rules now
 //! send n1's heartbeats back, so n1 steers new flows to other nodes.
 //!
 //! A round's length derives from the configured probe `interval` (see `round_length`). Probes go out in every round,
 //! and proxy heartbeats about every 120 ms, or once per interval if that is longer.
+//!
+//! [Glossary](ferrolb_core::glossary): liveness probe, proxy heartbeat, standby.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, UdpSocket};

@@ -4,26 +4,28 @@
 //! node, and that node must remember the pod. Two nftables sets hold this state (the statements that use them are in
 //! parentheses):
 //!
-//! - On the pod's node, a *binding* ties the client to its pod (`Bind`, `Bound`, `Unbind`).
+//! - On the pod's node, a binding ties the client to its pod (`Bind`, `Bound`, `Unbind`).
 //! - On the other nodes, a *record* names that node (`RefreshClient`, `SelectClient`, `RemoveClient`).
 //!
 //! For example, a new client enters on n1, which selects n3 by a hash and records that ([`Affinity::find_node`]). n3
-//! binds the client to a pod, and sends its peers a copy of the packet as a *notice* ([`Affinity::pick_pod`]). n2 then
-//! records n3 too ([`Affinity::learn`]).
+//! binds the client to a pod, and sends its peers a notice ([`Affinity::pick_pod`]). n2 then records n3 too
+//! ([`Affinity::learn`]).
 //!
 //! If n3 goes silent, it may only be paused, so it is *awaited* for a grace period. Meanwhile n1 and n2 serve the
 //! client from another pod, but keep their record of n3. The client therefore returns to its pod if n3 resumes.
 //!
 //! A node that has just started or was cut off may have missed notices, so a client without a record need not be new.
-//! That node starts a *search*: the packet passes from node to node until one knows the client.
+//! That node starts a search for a node that knows the client.
+//!
+//! [Glossary](ferrolb_core::glossary): binding, notice, search, selected node.
 //!
 //! # Reading the rules
 //!
 //! - A rule runs from left to right. It stops at a statement that does not match, or that cannot add to a full set.
-//! - Each packet has one variable, the *selected node*. `SelectClient` sets it from the client's record,
-//!   `Select(Senders)` to the peer that sent the packet, and `SelectNode` to a given node. `Deselect` clears it.
-//! - `IS_LIVE`, `In(Awaited)` and `In(Bindable)` test the selected node. A node is *bindable* while it has a usable
-//!   pod of the port. `RefreshClient` creates or renews the client's record of the selected node.
+//! - `SelectClient` sets the selected node from the client's record, `Select(Senders)` to the peer that sent the
+//!   packet, and `SelectNode` to a given node. `Deselect` clears it.
+//! - `IS_LIVE`, `In(Awaited)` and `In(Bindable)` test the selected node. A node is *bindable* while it has a usable pod
+//!   of the port. `RefreshClient` creates or renews the client's record of the selected node.
 //! - `phase` matches the TTL, in which a peer says why it sent the packet, such as for a notice or a search.
 //! - `NoteFull` tells the proxy that a set is full.
 

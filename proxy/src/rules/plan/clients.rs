@@ -8,14 +8,15 @@
 //! runs from left to right until a statement does not match.
 //!
 //! The remaining rules keep a fallback to kube-proxy in force. Say that n2 has the pod, and has found a client blocked.
-//! The client's packets arrive on n1, its *entry node*, which now leaves them to kube-proxy. n2 then no longer sees the
-//! client's address, and would forget the client as idle after ten minutes. So n1 sends n2 a *notice*, a copy of one of
-//! the client's packets, every 2 s.
+//! The client's packets arrive on n1, which now leaves them to kube-proxy. n2 then no longer sees the client's address,
+//! and would forget the client as idle after ten minutes. So n1 sends n2 a notice every 2 s.
 //!
 //! The rules pass what they see to the proxy in two sets. `Served` has the active clients. `Attempts` has the flows
 //! that await a reply, whose clients the proxy may test for a block.
 //!
-//! A *permit* is an expiring set that the proxy renews. A rule that requires it stops matching once the proxy is gone.
+//! A rule that requires a permit stops matching once the proxy is gone.
+//!
+//! [Glossary](ferrolb_core::glossary): entry node, notice, permit.
 
 use std::mem;
 

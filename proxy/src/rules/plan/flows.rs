@@ -1,4 +1,4 @@
-//! The chains that fill and follow the *flow tables*, the nftables maps that say on which peer a flow is.
+//! The chains that fill and follow the flow tables, which say on which peer a flow is.
 //!
 //! A hash chooses the node of a new flow, and only that node has the flow's NAT state. The hash gives other results
 //! when pods come and go, so the choice must be remembered. A flow's node can also *announce* the flow to its peers,
@@ -13,14 +13,15 @@
 //!
 //! For example, a client's first datagram enters on n1, which records n3 and forwards it there ([`assign`]). n3 takes
 //! the flow ([`keep`]), and n1 forwards further datagrams by its record ([`follow`]). Once a second, n3 sends its peers
-//! a copy of a datagram, called a *notice* ([`announce`]). n2 records the sender ([`learn`]), so it can replace n1.
+//! a notice ([`announce`]). n2 records the sender ([`learn`]), so it can replace n1.
 //!
 //! Each rule runs from left to right until a statement does not match or finds a table full. `Select` looks a node up,
 //! and later statements test, record or forward to that selected node. `ACCEPT` passes the packet on within this node.
 //!
-//! The *entry node* is where a client's packet arrives. `Enter` writes a *phase* into the TTL, and `phase` matches it:
-//! `Direct` on the hop from the entry node, and `Final` if the packet must not be forwarded again. `NoteFull` reports a
-//! full table to the proxy. A *permit* is an expiring set that the proxy renews; without it, the rules stop steering.
+//! `Enter` writes a *phase* into the TTL, and `phase` matches it: `Direct` on the hop from the entry node, and `Final`
+//! if the packet must not be forwarded again. `NoteFull` reports a full table to the proxy.
+//!
+//! [Glossary](ferrolb_core::glossary): entry node, flow table, notice, permit, proxy heartbeat.
 
 use std::net::IpAddr;
 use std::time::Duration;

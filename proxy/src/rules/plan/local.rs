@@ -21,8 +21,9 @@
 //! that, the rules *announce* the flow: they tell the peers that it is on this node. `THROTTLE` then puts the flow in
 //! the set `Throttled` for a second, which limits the announcements.
 //!
-//! The *checkers* are the node addresses from which speakers test the VIPs. A *permit* is an expiring set element that
-//! the proxy renews; without it, the rules stop steering.
+//! The *checkers* are the node addresses from which speakers test the VIPs.
+//!
+//! [Glossary](ferrolb_core::glossary): permit.
 
 use ferrolb_crds::datapath::Step;
 

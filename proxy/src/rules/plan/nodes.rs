@@ -1,13 +1,13 @@
 //! The rules about other nodes: forwarding to them, answering their liveness probes, and delegating to them.
 //!
-//! Peers test a node with *liveness probes*, which its rules answer inside the kernel. In a hang or a shutdown, the
-//! kernel outlives the proxy and the pods, so an answer does not prove that they run. Every proxy therefore also
-//! sends *proxy heartbeats* to its own rules and to its peers' rules. `Hear` records one, and `Heard` matches until
-//! the record expires.
+//! Peers test a node with liveness probes, which its rules answer inside the kernel. In a hang or a shutdown, the
+//! kernel outlives the proxy and the pods, so an answer does not prove that they run. Every proxy therefore also sends
+//! proxy heartbeats to its own rules and to its peers' rules. `Hear` records one, and `Heard` matches until the record
+//! expires.
 //!
-//! Rules that no longer hear their own proxy are on *standby*. A stopped proxy cannot warn its peers, so its rules
-//! do: they normally drop the peers' proxy heartbeats, but on standby they send them back. They also *delegate*: they
-//! pass clients' packets to a peer whose proxy they do hear, because their own list of pods may be outdated.
+//! Rules that no longer hear their own proxy are on standby. A stopped proxy cannot warn its peers, so its rules do:
+//! they normally drop the peers' proxy heartbeats, but on standby they send them back. They also *delegate*: they pass
+//! clients' packets to a peer whose proxy they do hear, because their own list of pods may be outdated.
 //!
 //! Each rule runs from left to right until a statement does not match. `Select(Set::Ids)` matches only a packet from a
 //! peer's address, and selects that peer as the target of `SEND`.
@@ -15,9 +15,10 @@
 //! For example, n1's proxy crashes. n1's rules still answer liveness probes, so its connections stay open. n2 gets
 //! its own proxy heartbeats back, and avoids n1's pods. n1's rules delegate new flows to n2.
 //!
-//! The rules forward with nftables' `dup`, or with xtables' TEE on kernels without it. They steer only while they
-//! have a *permit*, a set element that expires unless the proxy renews it. There is one permit for new flows, and one
-//! for established connections.
+//! The rules forward with nftables' `dup`, or with xtables' TEE on kernels without it. They steer only while they have
+//! a permit. There is one permit for new flows, and one for established connections.
+//!
+//! [Glossary](ferrolb_core::glossary): liveness probe, permit, proxy heartbeat, standby.
 
 use std::net::{IpAddr, SocketAddr};
 

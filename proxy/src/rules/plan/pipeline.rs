@@ -1,14 +1,16 @@
 //! The chains that classify an arriving packet, and find a node for a flow that this node does not know.
 //!
+//! [Glossary](ferrolb_core::glossary): entry node, flow table, notice, permit, proxy heartbeat, search, selected node,
+//! standby, tracking node.
+//!
 //! # Finding a flow
 //!
 //! Only one node has a flow's conntrack entry, with the NAT state, so all the flow's packets must reach that node.
-//! Packets arrive on the *entry node*, usually the VIP's owner. It chooses a new flow's node by a hash, and keeps a
+//! Packets arrive on the entry node, usually the VIP's owner. It chooses a new flow's node by a hash, and keeps a
 //! *record* of that choice. A new entry node may lack the record, and the hash changes when the pods do.
 //!
-//! The packet then needs a *search*. It visits the Service port's *tracking nodes*, those that may have the conntrack
-//! entry, in order of address. The node that has the flow sends its peers a *notice*: a copy of the packet, from
-//! which they make a record.
+//! The packet then needs a search. It visits the Service port's tracking nodes in order of address. The node that has
+//! the flow sends its peers a notice, from which they make a record.
 //!
 //! For example, a connection is on n3, and its VIP moves to n1:
 //!
@@ -29,10 +31,9 @@
 //!
 //! # Without a proxy
 //!
-//! Rules outlive the proxy that wrote them. The proxy therefore sends *proxy heartbeats* to its own rules. When those
-//! stop (`NotHeard`), the rules are on *standby*, and let a peer choose the nodes. The proxy also renews two expiring
-//! *permits*, one for new flows and one for established ones. When a permit expires, the rules stop steering those
-//! flows.
+//! Rules outlive the proxy that wrote them. The proxy therefore sends proxy heartbeats to its own rules. When those
+//! stop (`NotHeard`), the rules are on standby, and let a peer choose the nodes. The proxy also renews two expiring
+//! permits, one for new flows and one for established ones. When a permit expires, the rules stop steering those flows.
 //!
 //! # Reading the rules
 //!
@@ -44,7 +45,7 @@
 //!   paused.
 //! - `Enter` sets the phase, and `SEND` forwards to the selected node. `ACCEPT` leaves the packet on this node.
 //! - `ENTERS_HERE` matches on the entry node, and `MidStream` matches a TCP segment after the SYN.
-//! - `Connections` and `Recent` are the *flow tables*, which hold the records.
+//! - `Connections` and `Recent` are the flow tables, which hold the records.
 //! - `Hosted` has the ports with a local pod, and `Fallbacks` the ports that are left to kube-proxy.
 //! - `Firewalls` checks a port's source ranges. `OnlyPods` maps a port to the node of its only pod.
 

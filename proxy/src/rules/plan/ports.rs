@@ -1,20 +1,20 @@
 //! Adds each Service port to the ruleset.
 //!
-//! The main chains are the same for all ports. They look a packet's *frontend* (VIP, protocol and port) up in sets, and
-//! in verdict maps that jump to small chains. This file fills those sets and maps. Ports with the same nodes share
-//! their small chains.
+//! The main chains are the same for all ports. They look a packet's frontend up in sets, and in verdict maps that jump
+//! to small chains. This file fills those sets and maps. Ports with the same nodes share their small chains.
 //!
 //! Only the pod's node has a flow's conntrack entry, but the flow's packets may enter on any node, as after a
 //! failover. The entry node finds the pod's node in two ways:
 //!
-//! - The pod's node tells some peers, the port's *audience*, about its flows. They cache each flow's node in their
-//!   *flow tables*.
-//! - Without a cached node, the entry node starts a *search*. The packet visits the port's *tracking nodes*, those
-//!   that may have conntrack entries for it, until one knows the flow.
+//! - The pod's node tells the port's audience about its flows. Those peers cache each flow's node in their flow tables.
+//! - Without a cached node, the entry node starts a search. The packet visits the port's tracking nodes until one knows
+//!   the flow.
 //!
 //! For example, take a port with two pods here and one on n2. `Frontends` and `Hosted` (ports with a local pod) list
 //! it. `Groups` maps it to a chain that selects this node for two thirds of the new flows, and `Pickers` to a chain
 //! that translates to one of the two local pods. `Searches` and `Audiences` map it to chains that lead to n2.
+//!
+//! [Glossary](ferrolb_core::glossary): audience, entry node, flow table, frontend, search, tracking node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

@@ -13,8 +13,9 @@
 //! router, so the node sends it there, and steers it when it comes back with a lower TTL. The pod's reply goes to the
 //! router too.
 //!
-//! Each rule runs from left to right until a statement does not match. A *permit* is an expiring set that the proxy
-//! renews; without it, the rules stop steering.
+//! Each rule runs from left to right until a statement does not match.
+//!
+//! [Glossary](ferrolb_core::glossary): permit.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

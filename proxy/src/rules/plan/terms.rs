@@ -1,12 +1,14 @@
 //! Short names for the statements that many rules use.
 //!
 //! A rule is a list of statements, which run from left to right until one does not match or decides about the packet.
-//! Statements share one variable, the *selected node*, which keeps its value from rule to rule. A packet's TTL carries
+//! Statements share one variable, the selected node, which keeps its value from rule to rule. A packet's TTL carries
 //! its [`Phase`], which tells the next node why it got the packet.
 //!
 //! For example, `[Select(Recent), IS_LIVE, Enter(Final), SEND]` looks the flow up in the map `Recent`, and selects the
 //! node that it finds. If that node is a live peer, the rule sets the TTL of the phase `Final`, and forwards the
 //! packet.
+//!
+//! [Glossary](ferrolb_core::glossary): selected node.
 
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -5,13 +5,12 @@
 //!
 //! "Group" here is the solicited-node multicast group of an IPv6 VIP, to which clients send their solicitations.
 //!
-//! The *plan* is the election's list of VIPs to announce or probe. The *responder* is the state machine that
-//! decides which ARP and NDP frames to send.
-//!
 //! For example, the plan replaces 2001:db8::1 with 2001:db8::2. The responder stops answering for the first
 //! address, the filters switch to the second, the interface joins ff02::1:ff00:2 and leaves ff02::1:ff00:1, and the
 //! responder schedules its advertisements. If the join fails, the new VIP stays unannounced, and is retried after 1
 //! s.
+//!
+//! [Glossary](ferrolb_core::glossary): announcement plan, responder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

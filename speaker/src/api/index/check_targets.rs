@@ -1,7 +1,6 @@
 //! Derives what the address check may connect to, from a claim and its holders' EndpointSlices.
 //!
-//! In the *address check*, speakers test each other's VIPs with ARP, NDP and TCP SYNs. A claim's *holders* are the
-//! Services that share its VIP.
+//! [Glossary](ferrolb_core::glossary): address check, holder.
 
 use std::net::IpAddr;
 

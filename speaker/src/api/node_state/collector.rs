@@ -1,10 +1,12 @@
 //! Derives the contents of the `NodeState` from observations and cluster state, without I/O.
 //!
-//! The *observations* come from the protocol thread, which runs gossip and the election. They consist of a *sample*
-//! of its current state, and the events since the previous sample. The result is called the *report*.
+//! The observations come from the protocol thread. They consist of a *sample* of its current state, and the events
+//! since the previous sample. The result is called the *report*.
 //!
 //! For example, n2 has the wrong gossip key. Its rejected datagrams raise the fault `GossipKeyMismatch` with the
 //! subject n2. The fault expires when it is no longer raised, or is cleared as soon as n2 becomes a gossip member.
+//!
+//! [Glossary](ferrolb_core::glossary): observations, protocol thread.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,10 +1,9 @@
 //! Follows the Lease in which this node's `ferrolb-proxy` reports how it forwards each Service.
 //!
-//! The NodeState shows that report. The election also needs it: a Service is *steered* if the datapath rather than
-//! kube-proxy carries its connections, and its VIP can then move without breaking them. [`Protection`] is the set
-//! of steered Services.
+//! The NodeState shows that report. The election also needs it, because the VIP of a steered Service can move without
+//! breaking connections. [`Protection`] is the set of steered Services.
 //!
-//! In the *address check*, speakers test each other's VIPs with TCP SYNs.
+//! [Glossary](ferrolb_core::glossary): address check, steered.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,8 @@
 //! Converts the deadlines of the election's waits to wall clock times, for the NodeState.
 //!
-//! A *wait* is a reason why a VIP does not move yet, such as a grace period for its silent owner.
+//! For example, a VIP may wait out a grace period for its silent owner.
+//!
+//! [Glossary](ferrolb_core::glossary): grace period, wait.
 
 use std::net::IpAddr;
 

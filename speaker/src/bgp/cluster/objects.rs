@@ -1,4 +1,5 @@
-//! Watches BGPPeers always, BGPAdvertisements while there is a peer, and the Secret while this node needs a password.
+//! Watches BGPPeers always, BGPAdvertisements while there is a BGPPeer, and the Secret while this node needs a
+//! password.
 
 use std::collections::BTreeMap;
 

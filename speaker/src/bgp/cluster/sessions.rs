@@ -1,7 +1,7 @@
-//! The API thread's end of the BGP thread, which starts with the first peer that selects this node.
+//! The API thread's end of the BGP thread, which starts with the first router that selects this node.
 //!
-//! A *peer* is a router. This end sends *snapshots* of the configuration and cluster state, whose `targets` are the
-//! peers that select this node, and receives the status of each session.
+//! This end sends *snapshots* of the configuration and cluster state, whose `targets` are the routers that select this
+//! node, and receives the status of each session.
 
 use std::sync::Arc;
 use std::time::Duration;

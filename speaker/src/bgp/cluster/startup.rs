@@ -1,10 +1,9 @@
 //! Keeps a starting speaker unready until its BGP sessions are up, so that a rolling upgrade does not stop the next
 //! node's speaker too early.
 //!
-//! A *peer* in this module is a router (a BGPPeer), and *ready* is the pod's readiness. Every session gets 5 s to
-//! send its routes. After that, the speaker keeps waiting for a session only if two things hold. The previous speaker
-//! on this node had the session, so the upgrade may have broken it. And another node still has a session, which the
-//! upgrade could break next.
+//! Here, *ready* is the pod's readiness. Every session gets 5 s to send its routes. After that, the speaker keeps
+//! waiting for a session only if two things hold. The previous speaker on this node had the session, so the upgrade may
+//! have broken it. And another node still has a session, which the upgrade could break next.
 //!
 //! A router that is not configured yet, or is down for all nodes, therefore blocks nothing. Once ready, the speaker
 //! stays ready.

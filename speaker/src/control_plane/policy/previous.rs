@@ -2,8 +2,7 @@
 //!
 //! The control plane VIP moves as soon as its owner is silent, so that new requests succeed. The open TCP connections
 //! still end at the API server of that *previous owner*, which may only have paused or restarted its speaker. The new
-//! owner does not know those connections, and would reset them. Instead it *relays* their segments to the previous
-//! owner.
+//! owner does not know those connections, and would reset them. Instead it relays their segments to the previous owner.
 //!
 //! A hypervisor's filter may drop relayed segments. The new owner therefore also returns the VIP once the previous
 //! owner is healthy.
@@ -12,7 +11,7 @@
 //! not know to n1. When n1 is healthy again, n2 returns the VIP. Had n1 stayed silent for 5 s, n2 would have reset
 //! those connections.
 //!
-//! The *epoch* is a counter that rises with each change of owner.
+//! [Glossary](ferrolb_core::glossary): epoch, relay.
 
 use std::time::Duration;
 

@@ -1,13 +1,13 @@
 //! Decides how this node handles the traffic of one VIP, and whether it should own it.
 //!
-//! For example, the owner n1 falls silent and this node takes the control plane VIP. n1 may only have paused, so
-//! this node *relays* to it: it passes on the TCP segments of connections that it does not know. If n1 recovers in
-//! time, it gets the VIP back. Otherwise it is *abandoned*, and its connections are reset.
+//! For example, the owner n1 falls silent and this node takes the control plane VIP. n1 may only have paused, so this
+//! node relays the segments of unknown connections to it. If n1 recovers in time, it gets the VIP back. Otherwise it is
+//! *abandoned*, and its connections are reset.
 //!
-//! Two terms concern a migration from kube-vip or keepalived:
-//! - A *legacy owner* is a node on whose interface that program has put the VIP.
-//! - An *unmapped port* is one on which a program such as HAProxy listens on the VIP itself. It works only on a
-//!   legacy owner, so no other node may take the VIP while one is alive.
+//! In a migration from kube-vip or keepalived, an *unmapped port* is one on which a program such as HAProxy listens on
+//! the VIP itself. It works only on a legacy owner, so no other node may take the VIP while one is alive.
+//!
+//! [Glossary](ferrolb_core::glossary): legacy owner, relay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -3,6 +3,8 @@
 //!
 //! Observations consist of a *sample* of the speaker's current state, and the gossip events since the previous
 //! sample.
+//!
+//! [Glossary](ferrolb_core::glossary): observations.
 
 use std::mem;
 use std::time::Duration;

@@ -10,6 +10,8 @@
 //! For example, a Service is restored with the record 192.0.2.10 from pool `lan`, while only pool `dmz` exists.
 //! The Service stays pending. It gets 192.0.2.10 if `lan` is restored within 15 minutes, and otherwise an address
 //! from `dmz`.
+//!
+//! [Glossary](crate::glossary): need.
 
 use std::net::IpAddr;
 
@@ -134,7 +136,7 @@ impl Decider<'_> {
 
     /// The recorded addresses, if they are available and satisfy the Service.
     ///
-    /// A pending Service is retried when one of its *needs*, such as an address, becomes available. This stores the
+    /// A pending Service is retried when one of its needs, such as an address, becomes available. This stores the
     /// record's needs in `record_needs`, in case the Service ends up pending.
     fn grant_recorded(&mut self, requirements: &Requirements) -> Option<Granted> {
         // The entitlements are the addresses that the Service has a prior right to and may take now.

@@ -6,8 +6,9 @@
 //! For example, 192.0.2.10 is reserved for a Service that requests 192.0.2.20. The Service gets .10, and its
 //! condition has the reason `RequestOverridden`.
 //!
-//! An *entitlement* is an address that the Service holds, or has a prior right to and may take now. A reserved
-//! address is not an entitlement while, say, an incompatible Service still holds it.
+//! A reserved address is not an entitlement while, say, an incompatible Service still holds it.
+//!
+//! [Glossary](crate::glossary): entitlement.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

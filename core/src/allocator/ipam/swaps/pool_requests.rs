@@ -1,11 +1,13 @@
 //! Lets Services that request only a pool take part in a swap of addresses.
 //!
-//! A swap resolves a *cycle*, in which each Service waits for an address that the next one holds. That address is the
-//! Service's *target*. A request for a pool names no address, so this module chooses the target.
+//! A swap resolves a circular wait, in which each Service waits for an address that the next one holds. That address is
+//! the Service's *target*. A request for a pool names no address, so this module chooses the target.
 //!
-//! For example, two pools are full, and a Service in each is edited to request the other pool. Both Services are
-//! *blocked*: each keeps its address while it waits. Making each address the other Service's target turns this into
-//! an ordinary swap of addresses.
+//! For example, two pools are full, and a Service in each is edited to request the other pool. Each blocked Service
+//! keeps its address while it waits. Making each address the other Service's target turns this into an ordinary swap of
+//! addresses.
+//!
+//! [Glossary](crate::glossary): blocked Service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,12 +1,13 @@
 //! The state of one address in use: its intended holders and its stored claim.
 //!
-//! An *intended holder* is a Service that a decision has given the address. The claim on the API server follows
-//! later, so it may list other Services. A Service of either kind is a *user* of the address. A holder's *terms* are
-//! its sharing key, ports, traffic policy and pod selector.
+//! The stored claim may list other Services than the intended holders. A Service of either kind is a *user* of the
+//! address.
 //!
 //! For example, a decision adds Service A to `holders`, and `claim` is set once the claim is stored. When A is
 //! deleted, `holders` is emptied at once. The claim then goes through Releasing and Quarantined, with A as its
 //! *last holder*. Once the claim is deleted too, the address is free.
+//!
+//! [Glossary](crate::glossary): holder, intended holder, sharing terms.
 
 use std::sync::Arc;
 

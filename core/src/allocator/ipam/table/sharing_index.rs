@@ -7,8 +7,7 @@
 //! For example, addresses 0 to 99 have the sharing key `web`, and port 80 is taken on 0 to 89. A search for port
 //! 80 tries 0, skips the range 0 to 89, and returns 90.
 //!
-//! The *holders* of an address are the Services that it is allocated to. A Service's *terms* are its sharing key,
-//! ports, traffic policy and pod selector.
+//! [Glossary](crate::glossary): holder, sharing terms.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,11 @@
 //! Builds the desired spec of a claim in the Held state.
 //!
-//! A *holder* is a Service that the address is allocated to. A former holder is *staying* while the claim must
-//! still list it, usually because the address is still in its status.
+//! A former holder is *staying* while the claim must still list it, usually because the address is still in its status.
 //!
 //! For example, A on port 80 is leaving a shared address, and B changes from port 443 to 80. A claim must never
 //! list one port twice, so B's entry keeps port 443 until A's entry is gone.
+//!
+//! [Glossary](crate::glossary): holder.
 
 use std::net::IpAddr;
 

@@ -3,9 +3,11 @@
 //! A reservation is never deleted; it returns to the fields that the user wrote. A claim whose
 //! address an external host uses stays quarantined until that host is gone.
 //!
-//! For example, the only *holder* (the Service that the address is allocated to) is deleted. The claim becomes
-//! Releasing, which tells the owner node to stop announcing. It is then Quarantined for the pool's period, so
-//! that old clients do not reach an unrelated Service. Deleting the claim finally frees the address.
+//! For example, the only Service that holds the address is deleted. The claim becomes Releasing, which tells the owner
+//! node to stop announcing. It is then Quarantined for the pool's period, so that old clients do not reach an unrelated
+//! Service. Deleting the claim finally frees the address.
+//!
+//! [Glossary](crate::glossary): holder, quarantine.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -1,12 +1,14 @@
 //! Tracks the controller's patches of one Service, to tell when its former address is safe to release.
 //!
 //! A patch that timed out, or one from a previous leader, may still arrive at the API server. It could put an address
-//! into the status after that address has gone to another Service. Every patch names the resource version that it
-//! applies to, so writing the Service again makes the delayed patch fail. That write *fences* the Service.
+//! into the status after that address has gone to another Service. Writing the Service again fences it, so that the
+//! delayed patch fails.
 //!
 //! For example, the patch that publishes an address times out, which sets `must_write`. Although the status does
 //! not show the address, `has_released` is false until a newer version of the Service proves that the patch can
 //! no longer be applied.
+//!
+//! [Glossary](crate::glossary): fence.
 
 use std::net::IpAddr;
 

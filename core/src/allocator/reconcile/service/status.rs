@@ -11,6 +11,8 @@
 //!
 //! The annotation and condition also mark the Service's finalizer as FerroLB's. Other load balancers use the same
 //! finalizer name, so the name alone does not show who may remove it.
+//!
+//! [Glossary](crate::glossary): fence.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -107,8 +109,8 @@ impl ServiceView<'_> {
                 return false;
             }
             // A previous leader's write that releases the claim may still be on its way. Writing the claim ourselves
-            // *fences* it: the resource version changes, so the delayed write fails. An address may enter the status
-            // only after that.
+            // fences it: the resource version changes, so the delayed write fails. An address may enter the status only
+            // after that.
             self.claims.is_fenced(*address) || self.entry.has_in_status(*address)
         })
     }

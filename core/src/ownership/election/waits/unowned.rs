@@ -8,10 +8,12 @@
 //! means that only the speaker has failed, and that the kernel still forwards the VIP's connections. A node that does
 //! not reply is *silent*. It may be dead, or it may be a VM that has paused for a snapshot.
 //!
-//! A *grace period* is the time that a former owner gets to return. Each speaker tells its peers in advance which
-//! periods it wants. It asks for them only if the user has given it the failover profile `auto`.
+//! Each speaker tells its peers in advance which grace periods it wants. It asks for them only if the user has given it
+//! the failover profile `auto`.
 //!
 //! A *ready* speaker is one that has finished its startup. That is unrelated to the Ready condition of its Node.
+//!
+//! [Glossary](crate::glossary): failover profile, grace period.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Removes the obstacles that `doctor` would report after the installation.
+//! Removes the problems that `doctor` would report after the installation.
 
 use kube::ResourceExt;
 use serde_json::json;

@@ -3,8 +3,10 @@
 //! Nothing is answered or announced while the watchdog is expired: the process has then stalled for so long that a
 //! peer may have taken its VIPs over.
 //!
-//! The *responder* is the state machine that interprets and builds the frames. A *foreign claim* is a frame in
-//! which another host uses one of this node's VIPs; it has nothing to do with an AddressClaim.
+//! The responder interprets and builds the frames. A *foreign claim* is a frame in which another host uses one of this
+//! node's VIPs; it has nothing to do with an AddressClaim.
+//!
+//! [Glossary](ferrolb_core::glossary): responder.
 
 use std::io;
 use std::sync::Arc;
