@@ -289,14 +289,13 @@ impl<B: Backend> Datapath<B> {
             // The filter that blocks steered packets between the nodes would also block those to the router.
             routed.router = None;
         }
-        let delegates = delegates(&members, self.health.paths(), &decisions);
+        let delegation_targets = delegation_targets(&members, self.health.paths(), &decisions);
         let steering = Steering {
             routed: &routed,
             host: &host,
             peers: &peers,
-            delegates: &delegates,
-            // Whether this node may have missed packets in which its peers said where flows are.
-            lacks_notices: self.flows.lacks_notices(now, &members, &self.peers),
+            delegation_targets: &delegation_targets,
+            may_have_missed_notices: self.flows.may_have_missed_notices(now, &members, &self.peers),
             standing: self.health.standing(),
             ports: &ports,
         };
@@ -487,8 +486,7 @@ impl<B: Backend> Datapath<B> {
         let applied = Applied {
             steering,
             lowered: decisions.lowered.clone(),
-            // Ports that had fallen back, but are steered for now because kube-proxy would use a dead node's pod.
-            taken_back: &decisions.taken_back,
+            masqueraded_to_live_pods: &decisions.masqueraded_to_live_pods,
             // The endpoints of local pods that have exited.
             failing: self.health.clients().failing(),
         };
@@ -565,7 +563,7 @@ impl<B: Backend> Datapath<B> {
 
 /// The peers to which the rules may pass clients' packets while this proxy cannot serve. They have an open path to
 /// this node, and have not left all Services to kube-proxy. The rules check which of them are alive.
-fn delegates(members: &[Member<'_>], paths: &Paths, decisions: &Decisions) -> Vec<IpAddr> {
+fn delegation_targets(members: &[Member<'_>], paths: &Paths, decisions: &Decisions) -> Vec<IpAddr> {
     if decisions.isolated.is_some() {
         return Vec::new();
     }

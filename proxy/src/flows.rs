@@ -172,8 +172,13 @@ impl Flows {
 
     /// Whether this node may have missed notices, as after its start. An unknown UDP flow is normally taken as new.
     /// While this is true, the flow may be on a peer, so the rules search for it first.
-    pub(crate) fn lacks_notices(&mut self, now: Duration, members: &[Member<'_>], peers: &Peers) -> bool {
-        self.replication.lacks_notices(now, members, peers)
+    pub(crate) fn may_have_missed_notices(
+        &mut self,
+        now: Duration,
+        members: &[Member<'_>],
+        peers: &Peers,
+    ) -> bool {
+        self.replication.may_have_missed_notices(now, members, peers)
     }
 
     /// Reacts to rules that were just applied: deletes the flows that they have made stale, along with those in

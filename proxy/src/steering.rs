@@ -38,10 +38,10 @@ pub(crate) struct Steering<'a> {
     pub(crate) peers: &'a Peers,
     /// The peers to which the rules may pass clients' packets on standby. A peer whose proxy runs has a current view of
     /// the pods, and chooses one in this node's place.
-    pub(crate) delegates: &'a [IpAddr],
+    pub(crate) delegation_targets: &'a [IpAddr],
     /// Whether this node may have missed notices. An unknown UDP flow or client may then already have a pod on a peer,
     /// so the rules search for it before they treat it as new.
-    pub(crate) lacks_notices: bool,
+    pub(crate) may_have_missed_notices: bool,
     pub(crate) standing: Standing,
     pub(crate) ports: &'a [ServicePort],
     pub(crate) routed: &'a Routed,

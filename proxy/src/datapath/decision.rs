@@ -43,7 +43,7 @@ pub(crate) struct Decisions {
     pub(crate) lowered: BTreeSet<(Frontend, Step)>,
     /// The frontends that are normally left to kube-proxy, but are masqueraded for as long as kube-proxy would send
     /// connections to a failed pod.
-    pub(crate) taken_back: BTreeSet<Frontend>,
+    pub(crate) masqueraded_to_live_pods: BTreeSet<Frontend>,
 }
 
 impl Handling {

@@ -78,9 +78,11 @@ impl Knowledge<'_> {
                     .extend(lowered.map(|port| (port.frontend, port.step)));
             }
             if decision.handling.step() == Step::KubeProxy {
-                // These are the ports that `bypass_failed_pods` has taken back from kube-proxy.
-                let taken_back = ports.iter().filter(|port| port.step == Step::Masquerade);
-                decisions.taken_back.extend(taken_back.map(|port| port.frontend));
+                // These are the ports that `avoid_failed_pods` has taken back from kube-proxy.
+                let masqueraded_to_live_pods = ports.iter().filter(|port| port.step == Step::Masquerade);
+                decisions
+                    .masqueraded_to_live_pods
+                    .extend(masqueraded_to_live_pods.map(|port| port.frontend));
             }
             decisions.services.push(decision);
         }
@@ -145,7 +147,7 @@ impl Knowledge<'_> {
             port.step = step;
         }
         let all_clients_lowered = self.lower_clients(service, ports, &node_findings);
-        self.bypass_failed_pods(service, &handling, ports, &node_findings);
+        self.avoid_failed_pods(service, &handling, ports, &node_findings);
         for port in ports.iter_mut() {
             port.also_searches_firewalled_nodes = self.also_searches_firewalled_nodes(service, port);
         }
@@ -394,7 +396,7 @@ impl Knowledge<'_> {
 
     /// Takes a Service back from kube-proxy while it has a failed pod, and masquerades it to the reachable pods.
     /// kube-proxy would keep using the failed pod until Kubernetes removes its endpoint.
-    fn bypass_failed_pods(
+    fn avoid_failed_pods(
         &self,
         service: &Service<'_>,
         handling: &Handling,

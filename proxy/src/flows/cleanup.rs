@@ -37,7 +37,7 @@ pub(crate) struct Applied<'a> {
     pub(crate) lowered: BTreeSet<(Frontend, Step)>,
     /// The frontends that the proxy has temporarily *taken back* from kube-proxy, because kube-proxy would use a dead
     /// node's pod. For these frontends, `steering` may list only the reachable endpoints.
-    pub(crate) taken_back: &'a BTreeSet<Frontend>,
+    pub(crate) masqueraded_to_live_pods: &'a BTreeSet<Frontend>,
     /// The local endpoints that the rules avoid.
     pub(crate) failing: BTreeSet<SocketAddr>,
 }
@@ -150,8 +150,8 @@ impl Cleanup {
                 let mut stale = Vec::from_iter(frontends.map(Stale::Untranslated));
                 // The previous rules may have translated flows to endpoints that were removed while no proxy ran.
                 for port in ports {
-                    let lists_all_endpoints =
-                        port.step != Step::KubeProxy && !applied.taken_back.contains(&port.frontend);
+                    let lists_all_endpoints = port.step != Step::KubeProxy
+                        && !applied.masqueraded_to_live_pods.contains(&port.frontend);
                     if lists_all_endpoints {
                         let current = port.endpoints.iter().map(|pod| pod.address).collect();
                         stale.push(Stale::OtherEndpoints(port.frontend, current));

@@ -72,7 +72,12 @@ impl Replication {
     }
 
     /// Updates the state. Returns whether a flow or client that this node does not know may be on a peer.
-    pub(super) fn lacks_notices(&mut self, now: Duration, members: &[Member<'_>], peers: &Peers) -> bool {
+    pub(super) fn may_have_missed_notices(
+        &mut self,
+        now: Duration,
+        members: &[Member<'_>],
+        peers: &Peers,
+    ) -> bool {
         if may_miss_notices(members, peers) {
             self.state = State::Gap;
         } else if self.state == State::Gap {

@@ -48,7 +48,7 @@ pub(super) struct Machine {
 pub(super) struct Calls {
     pub(super) ports: Vec<ServicePort>,
     pub(super) peers: Peers,
-    pub(super) delegates: Vec<IpAddr>,
+    pub(super) delegation_targets: Vec<IpAddr>,
     pub(super) standing: Option<Standing>,
     pub(super) forgotten: BTreeSet<Stale>,
     pub(super) scans: usize,
@@ -220,7 +220,8 @@ impl Backend for Kernel {
         let Machine { netfilter, calls, .. } = &mut *self.machine.borrow_mut();
         netfilter.steering = Some(Rc::clone(&new));
         (calls.ports, calls.peers) = (steering.ports.into(), steering.peers.clone());
-        (calls.delegates, calls.standing) = (steering.delegates.into(), Some(steering.standing));
+        (calls.delegation_targets, calls.standing) =
+            (steering.delegation_targets.into(), Some(steering.standing));
         Ok(old != Some(new))
     }
 

@@ -85,8 +85,8 @@ impl Node {
         self.bypass.select(Steering {
             host: &self.host,
             peers: &fixtures::peers(self.family, 0, &self.peers),
-            delegates: &[],
-            lacks_notices: false,
+            delegation_targets: &[],
+            may_have_missed_notices: false,
             standing: Standing::Serving,
             ports: std::slice::from_ref(&self.port),
             routed: &Routed::default(),

@@ -52,8 +52,8 @@ fn ruleset_for(forwarding: Forwarding, family: Family, pods: &[usize], states: &
         },
         host: &host,
         peers: &fixtures::peers(family, 0, states),
-        delegates: &[fixtures::address(family, 0, 1)],
-        lacks_notices: states.contains(&Suspect),
+        delegation_targets: &[fixtures::address(family, 0, 1)],
+        may_have_missed_notices: states.contains(&Suspect),
         standing: crate::steering::Standing::Serving,
         ports: &[
             fixtures::port(family, 0, pods),
@@ -169,8 +169,8 @@ fn the_committed_listing_has_the_rules_for_three_nodes() {
         routed: &crate::steering::Routed::default(),
         host: &host,
         peers: &fixtures::peers(family, 0, &[Up; 3]),
-        delegates: &others,
-        lacks_notices: false,
+        delegation_targets: &others,
+        may_have_missed_notices: false,
         standing: crate::steering::Standing::Serving,
         ports: &[web, dns],
     };

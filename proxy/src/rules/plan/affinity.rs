@@ -81,7 +81,7 @@ impl Affinity<'_> {
         }
         // The client is unknown here. If this node has missed notices, a peer may have bound it all the same.
         // Selecting the placeholder `NEEDS_SEARCH` asks the calling chain to start a search.
-        if steering.lacks_notices {
+        if steering.may_have_missed_notices {
             rules.push(vec![SelectNode(NEEDS_SEARCH)]);
             return rules;
         }

@@ -37,7 +37,11 @@ use crate::steering::{Heartbeat, Permit, Steering, dummy_address};
 /// Adds the chains and set elements for every other node.
 pub(super) fn add(ruleset: &mut Ruleset, steering: Steering<'_>, forwarding: Forwarding) {
     let Steering { host, peers, .. } = steering;
-    let nodes = host.nodes.iter().chain(peers.keys()).chain(steering.delegates);
+    let nodes = host
+        .nodes
+        .iter()
+        .chain(peers.keys())
+        .chain(steering.delegation_targets);
     for &node in nodes.filter(|node| **node != host.address) {
         let id = Key::Number(node_id(node));
         let chain = Chain::Node(node);
@@ -54,7 +58,7 @@ pub(super) fn add(ruleset: &mut Ruleset, steering: Steering<'_>, forwarding: For
     ruleset.chains.extend([
         (Chain::ProbePort, probe_port(steering, forwarding)),
         (Chain::Refusal, refusal()),
-        (Chain::Delegate, delegate(steering.delegates)),
+        (Chain::Delegate, delegate(steering.delegation_targets)),
     ]);
 }
 
@@ -111,7 +115,7 @@ fn heartbeats(steering: Steering<'_>, own: SocketAddr, forwarding: Forwarding) -
     let host = steering.host;
     let hear = |node| Hear(node, host.heartbeat_timeout);
     let mut rules = Vec::new();
-    for &node in [&host.address].into_iter().chain(steering.delegates) {
+    for &node in [&host.address].into_iter().chain(steering.delegation_targets) {
         rules.push(vec![
             SourceIn(node.into()),
             HeartbeatTo(own, Heartbeat::Serving),

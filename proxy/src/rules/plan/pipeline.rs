@@ -200,7 +200,7 @@ fn admit_new_flow(steering: Steering<'_>) -> Vec<Rule> {
     ];
     // These rules serve only peers of version 0.4. Such a peer always makes `lacks_notices` true, so that flag serves
     // as the test for one.
-    if steering.lacks_notices {
+    if steering.may_have_missed_notices {
         rules.extend([
             vec![Ttl(UNASSIGNED..=UNASSIGNED), Dispatch(Set::Groups)],
             vec![Ttl(UNASSIGNED..=UNASSIGNED), goto(Chain::Assign)],
@@ -230,7 +230,7 @@ fn place_new_flow(steering: Steering<'_>) -> Vec<Rule> {
     rules.push(vec![phase(Search), UDP, jump(Chain::Search)]);
     // Peers send notices for their UDP flows, so an unknown flow is normally new. A node that has just started or was
     // cut off may have missed notices, and searches first.
-    if steering.lacks_notices {
+    if steering.may_have_missed_notices {
         rules.push(vec![UDP, NotIn(Set::Dns), jump(Chain::Search)]);
     }
     // The entry node has chosen this node, which does have an endpoint.

@@ -54,7 +54,7 @@ impl<'a> Planner<'a> {
                 .extend(&port.tracking_nodes);
         }
         // The delegates are the peers that may steer for this node while its proxy is down.
-        let mut all_nodes = BTreeSet::from_iter(steering.delegates.iter().copied());
+        let mut all_nodes = BTreeSet::from_iter(steering.delegation_targets.iter().copied());
         for (vip, mut nodes) in nodes_by_vip {
             nodes.sort_unstable();
             nodes.dedup();

@@ -36,7 +36,7 @@ struct View {
     fallback_clients: Vec<usize>,
     /// The tracking nodes without a pod.
     retaining: Vec<usize>,
-    lacks_notices: bool,
+    may_have_missed_notices: bool,
 }
 
 fn views() -> impl Strategy<Value = Vec<View>> {
@@ -69,7 +69,13 @@ fn views() -> impl Strategy<Value = Vec<View>> {
     );
     vec(
         view.prop_map(
-            |(states, pods, [has_affinity, arrives_at_endpoints, lacks_notices], step, forwarding)| View {
+            |(
+                states,
+                pods,
+                [has_affinity, arrives_at_endpoints, may_have_missed_notices],
+                step,
+                forwarding,
+            )| View {
                 states,
                 pods,
                 has_affinity,
@@ -79,7 +85,7 @@ fn views() -> impl Strategy<Value = Vec<View>> {
                 is_expired: false,
                 fallback_clients: Vec::new(),
                 retaining: Vec::new(),
-                lacks_notices,
+                may_have_missed_notices,
             },
         ),
         NODES,
@@ -98,7 +104,7 @@ fn agreed(states: &[PeerState], pods: &[usize]) -> Vec<View> {
             is_expired: false,
             fallback_clients: Vec::new(),
             retaining: Vec::new(),
-            lacks_notices: false,
+            may_have_missed_notices: false,
         };
         states.len()
     ]
@@ -128,8 +134,8 @@ fn rulesets(views: &[View]) -> Nodes {
         let steering = Steering {
             host: &fixtures::host(V4, number),
             peers: &fixtures::peers(V4, number, &view.states),
-            delegates: &others,
-            lacks_notices: view.lacks_notices,
+            delegation_targets: &others,
+            may_have_missed_notices: view.may_have_missed_notices,
             standing: Standing::Serving,
             routed: &Routed {
                 vips: view
@@ -389,7 +395,7 @@ proptest! {
         for mut packet in packets(Kind::Syn) {
             packet.bound_on = Some(node(home));
             // A node that lacks notices searches instead.
-            packet.recorded = [(!views[owner].lacks_notices).then_some(home); NODES];
+            packet.recorded = [(!views[owner].may_have_missed_notices).then_some(home); NODES];
             prop_assert_eq!(follow(&nodes, node(owner), packet).0, Disposition::Accepted(node(home)));
         }
     }
@@ -416,12 +422,12 @@ proptest! {
     fn a_node_without_a_pod_is_not_visited(
         mut pods in vec(1..3_usize, NODES),
         (owner, idle) in (0..NODES, 0..NODES),
-        (has_affinity, lacks_notices) in any::<(bool, bool)>(),
+        (has_affinity, may_have_missed_notices) in any::<(bool, bool)>(),
     ) {
         prop_assume!(owner != idle);
         pods[idle] = 0;
         let mut views = agreed(&[Up; NODES], &pods);
-        views.iter_mut().for_each(|view| (view.has_affinity, view.lacks_notices) = (has_affinity, lacks_notices));
+        views.iter_mut().for_each(|view| (view.has_affinity, view.may_have_missed_notices) = (has_affinity, may_have_missed_notices));
         let mut nodes = rulesets(&views);
         // Following a packet to this node panics.
         nodes.remove(&node(idle));
@@ -612,7 +618,7 @@ fn a_routed_connection_stops_passing_a_relay_that_has_lost_its_pod() {
 #[test]
 fn a_node_that_lacks_notices_or_a_proxy_searches_for_a_flow() {
     let mut views = agreed(&[Up; 4], &[1, 1, 1, 0]);
-    views[0].lacks_notices = true;
+    views[0].may_have_missed_notices = true;
     let nodes = rulesets(&views);
     // Rules without a proxy do not know that the last node has had a pod since.
     for (kind, unheard, home) in [(Kind::Datagram, 0, 2), (Kind::Segment, 0b1111, 3)] {
@@ -648,7 +654,7 @@ fn a_search_that_proves_nothing_ends_with_a_drop() {
 #[test]
 fn a_search_for_a_udp_flow_passes_a_silent_node_and_one_that_takes_no_new_flows() {
     let mut declining = agreed(&[Up; 3], &[1, 1, 1]);
-    (declining[0].lacks_notices, declining[1].step) = (true, Step::KubeProxy);
+    (declining[0].may_have_missed_notices, declining[1].step) = (true, Step::KubeProxy);
     for (views, is_remembered) in [(declining, false), (agreed(&[Up, Suspect, Up], &[1, 1, 1]), true)] {
         let nodes = rulesets(&views);
         for mut packet in packets(Kind::Datagram) {

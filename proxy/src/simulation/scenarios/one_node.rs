@@ -99,8 +99,8 @@ impl Node {
         let steering = Steering {
             host: &host,
             peers: &fixtures::peers(V4, 0, &self.states),
-            delegates: &[],
-            lacks_notices: false,
+            delegation_targets: &[],
+            may_have_missed_notices: false,
             standing: Standing::Serving,
             routed: &self.routed,
             ports: &[Protocol::Tcp, Protocol::Udp].map(port),

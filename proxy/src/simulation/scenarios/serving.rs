@@ -225,9 +225,9 @@ fn a_peer_steers_for_this_node_only_once_its_path_is_proven() {
             lan.faults(1).refuses_probes = lacks_rules;
             for _ in 0..20 {
                 lan.run_for(TICK);
-                assert!(path.is_none() || lan.calls(0).delegates.is_empty());
+                assert!(path.is_none() || lan.calls(0).delegation_targets.is_empty());
             }
         }
-        assert_eq!(lan.calls(0).delegates == [address(1)], path.is_none());
+        assert_eq!(lan.calls(0).delegation_targets == [address(1)], path.is_none());
     }
 }
