@@ -1,5 +1,7 @@
 //! Generates `docs/reasons.md` and its appendix from the table of reasons, and fails if a page is out of date.
 
+#![allow(clippy::unwrap_used, reason = "this file has only tests and their helper")]
+
 use std::path::Path;
 use std::{env, fs};
 

@@ -198,7 +198,7 @@ fn admit_new_flow(steering: Steering<'_>) -> Vec<Rule> {
         vec![NotIn(NEW_PERMIT), NotIn(NEW_PERMIT), goto(Chain::Decline)],
         vec![Dispatch(Set::Firewalls)],
     ];
-    // These rules serve only peers of version 0.4. Such a peer always makes `lacks_notices` true, so that flag serves
+    // These rules serve only peers of version 0.4. Such a peer always sets `may_have_missed_notices`, so that flag serves
     // as the test for one.
     if steering.may_have_missed_notices {
         rules.extend([
