@@ -52,6 +52,15 @@ enum Side {
     Cilium,
 }
 
+/// The limits of a failover.
+#[derive(Clone, Copy, Default)]
+struct Budget {
+    /// In seconds.
+    outage: Option<f64>,
+    /// Connections to surviving pods.
+    broken: Option<f64>,
+}
+
 /// Measures and prints a table. If a stage fails, the table has the earlier results.
 pub(super) async fn run(args: Args) -> Result<()> {
     let builder = Lab::builder().pod_nodes(3);
@@ -71,7 +80,7 @@ async fn measure(table: &mut Table, lab: &Lab, args: &Args) -> Result<()> {
     lab.run_web_everywhere()?;
     // Before FerroLB is installed, whose endpoint withdrawal would also help Cilium's Services.
     let owner = announce_with_cilium(lab).await?;
-    fail_over(table, lab, Side::Cilium, owner, None).await?;
+    fail_over(table, lab, Side::Cilium, owner, Budget::default()).await?;
 
     install_ferrolb(lab, has_datapath).await?;
     compare_rates(table, lab, has_datapath, args.pairs).await?;
@@ -80,8 +89,11 @@ async fn measure(table: &mut Table, lab: &Lab, args: &Args) -> Result<()> {
             lab.hand_over(vip, owner).await?;
         }
     }
-    let budget = if has_datapath { 0.5 } else { 7.0 };
-    fail_over(table, lab, Side::FerroLb, owner, Some(budget)).await
+    let budget = Budget {
+        outage: Some(if has_datapath { 0.5 } else { 7.0 }),
+        broken: has_datapath.then_some(0.0),
+    };
+    fail_over(table, lab, Side::FerroLb, owner, budget).await
 }
 
 /// Returns the node that announces all of Cilium's Services.
@@ -144,13 +156,7 @@ fn wait_steered(lab: &Lab, service: &str, timeout: Duration) -> Result<()> {
 }
 
 /// Unplugs the owner under traffic to both families, and plugs it in again.
-async fn fail_over(
-    table: &mut Table,
-    lab: &Lab,
-    side: Side,
-    owner: &Node,
-    budget: Option<f64>,
-) -> Result<()> {
+async fn fail_over(table: &mut Table, lab: &Lab, side: Side, owner: &Node, budget: Budget) -> Result<()> {
     println!("Failover with {}.", side.name());
     let mut flows = Vec::new();
     for policy in POLICIES {
@@ -196,7 +202,7 @@ async fn fail_over(
             name("new connections failed for"),
             outcome.outage.as_secs_f64(),
             "s",
-            budget,
+            budget.outage,
         );
         table.row(
             name("kept to surviving pods"),
@@ -208,7 +214,7 @@ async fn fail_over(
             name("broken to surviving pods"),
             outcome.broken.len() as f64,
             "connections",
-            None,
+            budget.broken,
         );
     }
     owner.plug_in()?;

@@ -58,10 +58,10 @@ const LEGACY_HOST_ROUTING: &[Step] = &[
     Step::Moves,
     Step::DeniedClients,
     Step::PodsAndNodes,
-    Step::HostRoutingChange,
-    // These leave Cilium in another mode.
-    Step::UntrackedPods,
     Step::Xdp,
+    Step::HostRoutingChange,
+    // It leaves Cilium in another mode.
+    Step::UntrackedPods,
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -181,7 +181,7 @@ impl Step {
             Self::SharingKey => annotations::new_services_share_an_address(site).await,
             Self::Uninstall => proxy_failures::cilium_serves_after_the_uninstallation(site).await,
             Self::UntrackedPods => modes::untracked_pods_stay_with_cilium(site).await,
-            Self::Xdp => modes::clients_stay_with_xdp(site).await,
+            Self::Xdp => modes::clients_stay_with_cilium_behind_xdp(site).await,
         }
     }
 }

@@ -11,14 +11,23 @@ use super::site::{Carrier, Clients, LOAD, SERVICES, Site, check_unharmed};
 /// The manual promises that an obstacle fails connections for "a few seconds".
 const DETECTION: Duration = Duration::from_secs(5);
 
+const ATTACH_XDP: &str = r#"
+    echo '__attribute__((section("xdp"))) int pass(void *packet) { return 2; }' > /tmp/pass.c
+    clang --target=bpf -O2 -c /tmp/pass.c -o /tmp/pass.o
+    bpftool prog load /tmp/pass.o /sys/fs/bpf/pass
+    bpftool net attach xdpdrv pinned /sys/fs/bpf/pass dev eth0"#;
+
+const DETACH_XDP: &str = "bpftool net detach xdpdrv dev eth0; rm /sys/fs/bpf/pass";
+
 pub(super) async fn the_datapath_follows_the_host_routing(site: &Site) -> Result<()> {
     site.wait_carried_by(Carrier::Datapath).await?;
-    falls_back(
-        site,
-        &["bpf.hostLegacyRouting=false"],
-        "bpf.hostLegacyRouting=true",
-    )
-    .await?;
+    // Open connections of the datapath cannot survive this change.
+    let clients = Clients::start(site.flows()?, "BPF host routing").await?;
+    site.lab()
+        .configure_cilium(&["bpf.hostLegacyRouting=false"])
+        .await?;
+    wait_fallback(site, "bpf.hostLegacyRouting=true").await?;
+    check_detection(clients).await?;
 
     let clients = Clients::start(site.flows()?, "back to legacy host routing").await?;
     site.lab()
@@ -38,27 +47,30 @@ pub(super) async fn untracked_pods_stay_with_cilium(site: &Site) -> Result<()> {
     check_detection(clients).await
 }
 
-pub(super) async fn clients_stay_with_xdp(site: &Site) -> Result<()> {
-    let lab = site.lab();
-    // A veth takes packets from XDP only with GRO, and XDP loses the mark of a checksum that is still to be computed.
-    for node in lab.nodes() {
-        lab.bridge()?
-            .exec("ethtool", &["--offload", &node.name(), "gro", "on", "tx", "off"])?;
-    }
-    let values = [
-        "loadBalancer.acceleration=native",
-        "installNoConntrackIptablesRules=false",
-    ];
-    falls_back(site, &values, "loadBalancer.acceleration=disabled").await
+/// The XDP program passes every packet. It stands in for Cilium's, which needs `bpf_xdp_adjust_meta`, and so does not
+/// load on every kernel. The proxy does not tell programs apart.
+pub(super) async fn clients_stay_with_cilium_behind_xdp(site: &Site) -> Result<()> {
+    let on_nodes = async |script| {
+        for node in site.lab().nodes() {
+            site.lab()
+                .exec_in_cilium(&node.name(), &["bash", "-ec", script])
+                .await?;
+        }
+        anyhow::Ok(())
+    };
+    site.wait_carried_by(Carrier::Datapath).await?;
+    let clients = Clients::start(site.flows()?, "XDP").await?;
+    on_nodes(ATTACH_XDP).await?;
+    let fallback = wait_fallback(site, "loadBalancer.acceleration=disabled").await;
+    on_nodes(DETACH_XDP).await?;
+    fallback?;
+    site.wait_carried_by(Carrier::Datapath).await?;
+    check_unharmed(&clients.stop().await?)
 }
 
-/// Open connections of the datapath cannot survive the change.
-async fn falls_back(site: &Site, values: &[&str], advice: &str) -> Result<()> {
-    let clients = Clients::start(site.flows()?, values[0]).await?;
-    site.lab().configure_cilium(values).await?;
+async fn wait_fallback(site: &Site, advice: &str) -> Result<()> {
     wait_advice(site, advice).await?;
-    site.wait_carried_by(Carrier::Cilium).await?;
-    check_detection(clients).await
+    site.wait_carried_by(Carrier::Cilium).await
 }
 
 async fn wait_advice(site: &Site, advice: &str) -> Result<()> {

@@ -11,7 +11,6 @@ use ferrolb_tests::survival::{Protocol, RECOVERY};
 use ferrolb_tests::timeouts::SETTLING;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use tokio::time::sleep;
 
 use super::failover::check_outage;
 use super::site::{Carrier, Clients, EVERY_POD, Site, answers, check_unharmed};
@@ -21,9 +20,6 @@ const EXPIRY: Duration = Duration::from_secs(32);
 
 /// When the manual promises that a proxy has restored its rules.
 const REPAIR: Duration = Duration::from_secs(2);
-
-/// The bypass program relies on the proxy for this long after its last renewal. `AWAY_AFTER` in the proxy.
-const AWAY: Duration = Duration::from_secs(2);
 
 const DELETE_TABLES: &str = r#"nft list tables | grep ' ferrolb' | sed 's/^/delete /' | nft -f -"#;
 
@@ -74,7 +70,6 @@ pub(super) async fn clients_are_served_without_the_rules(site: &Site) -> Result<
 
     // A hung proxy can neither restore its rules nor tell the bypass program that they are gone.
     let frozen = Frozen::new(proxies(site)?)?;
-    sleep(AWAY).await;
     delete_tables()?;
     let sources = ["198.51.100.100".parse()?, "2001:db8:1::100".parse()?];
     for (vip, _) in &site.vips {

@@ -303,6 +303,10 @@ pub(super) async fn answers(
 impl Clients {
     /// Starts the flows. The event begins once they are steady.
     pub(super) async fn start(flows: Vec<(Host, Flow)>, event: &str) -> Result<Self> {
+        // Otherwise the held connections could still be opening when the event begins.
+        for (host, Flow { vip, .. }) in &flows {
+            eventually(SETTLING, &format!("{vip} is served"), || host.http_get(*vip, 80)).await?;
+        }
         let flows = Flows::start(flows, LOAD);
         flows.settle().await?;
         let event = Event::planned(event);
