@@ -54,6 +54,8 @@ fn an_owner_without_endpoint_gives_way_to_a_node_that_hosts_one() {
     claim.holders[0].traffic_policy = TrafficPolicy::Local;
     host(&mut group, mk_service(vip(0)), BTreeSet::new());
     group.sync("n1");
+    // The startup ends once the NotReady n2 has had time to answer.
+    group.run(millis(175));
     assert_eq!(group.announcers(vip(0)), ["n1"]);
     host(&mut group, mk_service(vip(0)), BTreeSet::from(["n2".into()]));
     group.sync("n1");
