@@ -180,6 +180,8 @@ mod tests {
         for frame in [&of_client[..], &wrapped, &plain] {
             check.socket.send_on(LOOPBACK, frame).unwrap();
         }
+        // The frames are queued already, but the runtime learns that only when it polls for I/O.
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         let mut received = Vec::new();
         check
             .socket

@@ -52,7 +52,11 @@ async fn new_leader_cleans_up_services_that_changed_type() {
         "{requests:?}"
     );
     let metadata = &requests[2].body["metadata"];
-    let gone = json!({"ferrolb.io/allocated-from-pool": null, "status.ferrolb.io/addresses": null});
+    let gone = json!({
+        "ferrolb.io/allocated-from-pool": null,
+        "status.ferrolb.io/addresses": null,
+        "status.ferrolb.io/ignored-ips": null,
+    });
     assert_eq!(metadata["annotations"], gone, "{metadata}");
     assert!(
         metadata.to_string().contains("load-balancer-cleanup"),
