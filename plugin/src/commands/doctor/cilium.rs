@@ -84,7 +84,7 @@ impl Objects {
                     "{start} makes Cilium serve the LoadBalancer Services that have no class, and remove FerroLB's addresses from them."
                 ),
                 cure: cure.to_owned(),
-                commands: vec![delete(POOL, pool)],
+                commands: vec![kubectl("delete --ignore-not-found", POOL, pool)],
             }
         };
         self.competing_pools(snapshot).iter().map(conflict).collect()
@@ -149,7 +149,7 @@ fn policy_conflict(snapshot: &Snapshot, policy: &DynamicObject) -> Option<Confli
         return None;
     };
     let (cure, command) = if others.is_empty() {
-        let cure = "End these announcements, also in Git".to_owned();
+        let cure = "Set its loadBalancerIPs to false, also in Git".to_owned();
         (cure, stop_announcing(policy))
     } else {
         let cure = format!(
@@ -194,15 +194,7 @@ pub(crate) fn node_ipam_conflict(snapshot: &Snapshot) -> Option<Conflict> {
 /// The command that ends a policy's announcements of LoadBalancer addresses. It keeps those of `spec.externalIPs`,
 /// which FerroLB does not take over.
 pub(crate) fn stop_announcing(policy: &DynamicObject) -> String {
-    if is_set(policy, "externalIPs") {
-        kubectl("patch", POLICY, policy) + r#" --type=merge -p '{"spec":{"loadBalancerIPs":false}}'"#
-    } else {
-        delete(POLICY, policy)
-    }
-}
-
-fn delete(kind: &str, object: &DynamicObject) -> String {
-    kubectl("delete --ignore-not-found", kind, object)
+    kubectl("patch", POLICY, policy) + r#" --type=merge -p '{"spec":{"loadBalancerIPs":false}}'"#
 }
 
 fn kubectl(verb: &str, kind: &str, object: &DynamicObject) -> String {

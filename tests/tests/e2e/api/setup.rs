@@ -319,8 +319,9 @@ async fn replaces_kube_vip_and_cilium(site: &Site) -> Result<()> {
         ],
     )?;
     assert_eq!(
-        site.run("kubectl get -f cilium-pools.yaml --ignore-not-found")?,
-        ""
+        site.run("kubectl get -f cilium-pools.yaml --ignore-not-found -o jsonpath='{..spec}'")?
+            .trim(),
+        r#"{"loadBalancerIPs":false}"#
     );
     site.run("kubectl get addresspools.ferrolb.io global blue")
         .map(drop)

@@ -67,10 +67,7 @@ fn names_a_policy_that_announces_our_addresses() {
         )
     };
     let mut snapshot = with_cilium("enable-l2-announcements=true");
-    assert_has(
-        found(&snapshot, json!({})),
-        &["of default/web.", "kubectl delete"],
-    );
+    assert_has(found(&snapshot, json!({})), &["of default/web.", "kubectl patch"]);
     assert_has(
         found(&snapshot, json!({"externalIPs": true})),
         &[r#"{"loadBalancerIPs":false}"#, "!delete"],
@@ -88,7 +85,7 @@ fn names_a_policy_that_announces_our_addresses() {
     snapshot.add(&merged(service("db", Some("192.0.2.70")), class));
     assert_has(
         found(&snapshot, json!({})),
-        &["does not announce (default/db)", "!delete"],
+        &["does not announce (default/db)", "!patch"],
     );
 
     for claim in snapshot.claims.values_mut() {

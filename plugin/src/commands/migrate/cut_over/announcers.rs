@@ -1,6 +1,6 @@
 //! Finds the node on which MetalLB or Cilium announces each address.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -20,6 +20,9 @@ use crate::snapshot::{self, Snapshot};
 /// does when FerroLB adopts its address.
 const EVENT_WAIT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The addresses that several nodes announce at once, with those nodes.
+pub(super) type Contested = BTreeMap<IpAddr, BTreeSet<String>>;
 
 /// A statement that a node announces a Service.
 struct Announcement {
@@ -52,19 +55,34 @@ pub(super) async fn of_metallb(
     }
 }
 
-/// The node of each of the addresses for which an agent of Cilium holds a Lease in `namespace`.
+/// The node of each of the addresses for which an agent of Cilium holds a Lease in `namespace`, and the addresses
+/// for which several do.
 pub(super) async fn of_cilium(
     client: &Client,
     namespace: &str,
     snapshot: &Snapshot,
     addresses: &[IpAddr],
-) -> Result<BTreeMap<IpAddr, String>> {
+) -> Result<(BTreeMap<IpAddr, String>, Contested)> {
     let leases = client.readable::<Lease>(Selector::within(namespace)).await?;
-    Ok(latest(of_leases(leases, snapshot), snapshot, addresses))
+    let reported = of_leases(leases, snapshot);
+    let contested = contested(&reported, snapshot, addresses);
+    Ok((latest(reported, snapshot, addresses), contested))
 }
 
-/// Cilium elects a node for each Service. If Services share an address, clients have heard last from the node that
-/// won last.
+/// Cilium elects a node for each Service, so several nodes can answer for an address that Services share. Nothing
+/// shows which of them a client uses.
+fn contested(reported: &[Announcement], snapshot: &Snapshot, addresses: &[IpAddr]) -> Contested {
+    let mut nodes = Contested::new();
+    for Announcement { service, node, .. } in reported {
+        let ingress = snapshot.services.get(service).map(snapshot::ingress);
+        for address in ingress.unwrap_or_default() {
+            nodes.entry(address).or_default().insert(node.clone());
+        }
+    }
+    nodes.retain(|address, nodes| nodes.len() > 1 && addresses.contains(address));
+    nodes
+}
+
 fn of_leases(leases: Vec<Lease>, snapshot: &Snapshot) -> Vec<Announcement> {
     let leases = BTreeMap::from_iter(leases.into_iter().map(|lease| (lease.name_any(), lease.spec)));
     let of_service = |service: &ServiceKey| {
@@ -131,7 +149,7 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
-    use crate::snapshot::fixture::{VIP, healthy};
+    use crate::snapshot::fixture::{VIP, healthy, service, with};
 
     fn node(reported: impl IntoIterator<Item = Option<Announcement>>) -> Option<String> {
         let vip = VIP.parse().unwrap();
@@ -173,6 +191,22 @@ mod tests {
             "it was released"
         );
         assert_eq!(holder("cilium-l2announce-default-db", "n2"), None);
+    }
+
+    #[test]
+    fn finds_a_shared_address_whose_leases_are_on_several_nodes() {
+        let vip: IpAddr = VIP.parse().unwrap();
+        let snapshot = with(&[service("db", Some(VIP))]);
+        let lease = |service: &str, holder: &str| -> Lease {
+            let name = format!("cilium-l2announce-default-{service}");
+            from_value(json!({"metadata": {"name": name}, "spec": {"holderIdentity": holder}})).unwrap()
+        };
+        let found = |holder: &str| {
+            let reported = of_leases(vec![lease("web", "n1"), lease("db", holder)], &snapshot);
+            contested(&reported, &snapshot, &[vip])
+        };
+        assert_eq!(Vec::from_iter(&found("n3")[&vip]), ["n1", "n3"]);
+        assert_eq!(found("n1"), Contested::new());
     }
 
     #[test]

@@ -15,7 +15,8 @@ use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
-use super::{Predecessor, announcers};
+use super::Predecessor;
+use super::announcers::{self, Contested};
 use crate::client::{Client, is_forbidden};
 use crate::finding::{Finding, Reason, see_nodes};
 use crate::output::list;
@@ -33,6 +34,7 @@ pub(super) struct Pins {
     addresses: Vec<IpAddr>,
     /// The node on which the predecessor announces each address, where known. `Err` if a permission was missing.
     nodes: Result<BTreeMap<IpAddr, String>>,
+    contested: Contested,
 }
 
 impl Pins {
@@ -45,14 +47,17 @@ impl Pins {
         addresses: Vec<IpAddr>,
     ) -> Result<Self> {
         // A missing permission does not stop the cut-over. It is stored, and becomes a warning.
-        match pin(client, predecessor, namespace, snapshot, &addresses).await {
-            Err(error) if !is_forbidden(&error) => Err(error),
-            nodes => Ok(Self {
-                predecessor,
-                addresses,
-                nodes,
-            }),
-        }
+        let (nodes, contested) = match pin(client, predecessor, namespace, snapshot, &addresses).await {
+            Ok((nodes, contested)) => (Ok(nodes), contested),
+            Err(error) if is_forbidden(&error) => (Err(error), Contested::new()),
+            Err(error) => return Err(error),
+        };
+        Ok(Self {
+            predecessor,
+            addresses,
+            nodes,
+            contested,
+        })
     }
 
     /// Whether every pinned address is on its node, or cannot get there. If another node took the address first, it
@@ -91,7 +96,19 @@ impl Pins {
             Predecessor::MetalLb => "MetalLB names no node in a ServiceL2Status or a nodeAssigned Event",
             Predecessor::Cilium => "no node holds Cilium's Lease for the Service",
         };
-        changed.chain(unpinned(now, unknown, cause)).collect()
+        let contested = self.contested.iter().filter_map(|(address, nodes)| {
+            let owner = now.owner(*address)?;
+            let message = format!(
+                "Cilium announced it on several nodes ({}), because each of its Services has its own Lease. Only {owner} announces it for FerroLB, so connections through another node may break.",
+                list(nodes)
+            );
+            let object = format!("Address {}", describe(now, *address));
+            Some(Finding::new(Reason::NodeChanged, object, message).with_fix("Reconnect its clients after the next step."))
+        });
+        changed
+            .chain(contested)
+            .chain(unpinned(now, unknown, cause))
+            .collect()
     }
 
     /// Removes the pins of this run and of earlier ones, and reports those that must stay. An address without an
@@ -125,20 +142,24 @@ impl Pins {
     }
 }
 
-/// Pins the addresses that the user has not pinned. Returns the predecessor's node for each address, where known.
+/// Pins the addresses that the user has not pinned. Returns the predecessor's node for each address, where known,
+/// and the addresses that it announces on several nodes.
 async fn pin(
     client: &Client,
     predecessor: Predecessor,
     namespace: &str,
     snapshot: &mut Snapshot,
     addresses: &[IpAddr],
-) -> Result<BTreeMap<IpAddr, String>> {
+) -> Result<(BTreeMap<IpAddr, String>, Contested)> {
     snapshot.read_endpoints(client).await?;
     if addresses.is_empty() {
-        return Ok(BTreeMap::new());
+        return Ok((BTreeMap::new(), Contested::new()));
     }
-    let nodes = match predecessor {
-        Predecessor::MetalLb => announcers::of_metallb(client, snapshot, addresses).await?,
+    let (nodes, contested) = match predecessor {
+        Predecessor::MetalLb => (
+            announcers::of_metallb(client, snapshot, addresses).await?,
+            Contested::new(),
+        ),
         Predecessor::Cilium => announcers::of_cilium(client, namespace, snapshot, addresses).await?,
     };
     let may_pin =
@@ -151,7 +172,7 @@ async fn pin(
         pins.map(|(address, node)| (*address, Some(node.as_str()))),
     )
     .await?;
-    Ok(nodes)
+    Ok((nodes, contested))
 }
 
 fn still_pinned(now: &Snapshot, addresses: &[IpAddr]) -> Option<Finding> {
@@ -265,6 +286,7 @@ mod tests {
         Pins {
             predecessor: Predecessor::MetalLb,
             addresses: vec![vip],
+            contested: Contested::new(),
             nodes: Ok(node.iter().map(|node| (vip, (*node).to_owned())).collect()),
         }
     }
@@ -299,6 +321,18 @@ mod tests {
             ..pins(None)
         };
         assert!(warning(&forbidden, &[]).contains("default/web. Cause: missing permission"));
+    }
+
+    #[test]
+    fn warns_of_an_address_that_cilium_announced_on_several_nodes() {
+        let mut pins = pins(Some("n1"));
+        let nodes = ["n1", "n3"].map(str::to_owned);
+        pins.contested.insert(VIP.parse().unwrap(), nodes.into());
+        let found = warning(&pins, &[]);
+        assert!(
+            found.contains("several nodes (n1, n3)") && found.contains("Only n1"),
+            "{found}"
+        );
     }
 
     #[test]

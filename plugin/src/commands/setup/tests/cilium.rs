@@ -204,7 +204,7 @@ fn the_cut_over_keeps_the_announcements_of_external_ips() {
         Vec::from_iter(after.lines().skip(3)),
         [
             "kubectl delete ciliumloadbalancerippools --all",
-            "kubectl delete --ignore-not-found ciliuml2announcementpolicy/plain",
+            r#"kubectl patch ciliuml2announcementpolicy/plain --type=merge -p '{"spec":{"loadBalancerIPs":false}}'"#,
             r#"kubectl patch ciliuml2announcementpolicy/both --type=merge -p '{"spec":{"loadBalancerIPs":false}}'"#,
             "kubectl -n system scale deployment/cilium-operator --replicas=1",
             "kubectl ferrolb doctor",
