@@ -1,5 +1,6 @@
 //! Traffic that the datapath does not steer stays with Cilium.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, Result, ensure};
@@ -7,7 +8,7 @@ use ferrolb_tests::lab::cilium::NAMESPACE;
 use ferrolb_tests::lab::eventually;
 use ferrolb_tests::survival::Protocol;
 use ferrolb_tests::timeouts::{REACTION, SETTLING};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::site::{Carrier, Clients, EVERY_POD, Site, TEMPORARY, add_addresses, answers, check_unharmed};
 
@@ -58,7 +59,8 @@ pub(super) async fn pods_nodes_and_node_ports_are_served(site: &Site) -> Result<
     Ok(())
 }
 
-/// Cilium hands a Gateway's connections to Envoy. These nodes have none, so it counts them as drops.
+/// Cilium hands a Gateway's connections to Envoy. These nodes have none, so it refuses them. A packet that skipped
+/// Cilium would instead loop between the owner and the router.
 pub(super) async fn services_without_pods_stay_with_cilium(site: &Site) -> Result<()> {
     let (lab, client) = (site.lab(), site.lab().remote_host()?);
     let slice = json!({
@@ -79,29 +81,21 @@ pub(super) async fn services_without_pods_stay_with_cilium(site: &Site) -> Resul
         let condition = eventually(SETTLING, &what, async || site.condition(name).await).await?;
         ensure!(condition.status == "False", "{name} has {condition:?}");
 
-        let before = packets_without_backend(site).await?;
-        for _ in 0..REQUESTS {
-            ensure!(
-                client.http_get(vip, 80).await.is_err(),
-                "{name} has no pod, but answers"
-            );
-        }
-        let seen = packets_without_backend(site).await? - before;
-        ensure!(
-            seen >= REQUESTS,
-            "Cilium saw {seen} of {REQUESTS} requests for {name}"
-        );
+        eventually(REACTION, &format!("Cilium refuses {name}"), async || {
+            for _ in 0..REQUESTS {
+                let result = client.http_get(vip, 80).await;
+                let error = result
+                    .as_ref()
+                    .err()
+                    .and_then(|it| it.downcast_ref::<io::Error>());
+                let is_refused = error.is_some_and(|error| error.kind() == io::ErrorKind::ConnectionRefused);
+                ensure!(is_refused, "a request ended with {result:?}");
+            }
+            Ok(())
+        })
+        .await?;
     }
     Ok(())
-}
-
-async fn packets_without_backend(site: &Site) -> Result<u64> {
-    let list = ["cilium-dbg", "bpf", "metrics", "list", "-o=json"];
-    let metrics: Vec<Value> = serde_json::from_str(&site.lab().exec_in_cilium("n1", &list).await?)?;
-    let counters = metrics
-        .iter()
-        .filter(|metric| metric["reason"] == "Service backend not found");
-    Ok(counters.filter_map(|metric| metric["packets"].as_u64()).sum())
 }
 
 /// Two of the pods' nodes cannot answer one client directly, but Cilium's SNAT on the owner reaches them.
