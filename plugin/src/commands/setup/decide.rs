@@ -6,6 +6,7 @@
 mod cilium;
 mod cut_over;
 mod datapath;
+mod datapath_choice;
 mod install;
 mod k3s;
 mod masquerade;

@@ -4,7 +4,7 @@ use ferrolb_crds::GROUP;
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
 
-use super::datapath::Datapath;
+use super::datapath_choice::{Datapath, ENABLED};
 use crate::commands::setup::facts::Facts;
 use crate::commands::setup::plan::Plan;
 use crate::finding::{Finding, Reason};
@@ -149,8 +149,8 @@ pub(super) fn choose(facts: &Facts, datapath: Datapath, plan: &mut Plan) {
     if datapath == Datapath::Off {
         return;
     }
-    let reason = "Lets steered packets skip Cilium's load balancer. The datapath then never masquerades, because Cilium admits a pod's own node \
-                  past every network policy. The proxy gets CAP_BPF and the host path /sys/fs/bpf/ferrolb.";
+    let reason = "Lets steered packets skip Cilium's load balancer. The datapath then never masquerades, which would \
+                  hide clients from Cilium's network policies. The proxy gets CAP_BPF and the host path /sys/fs/bpf/ferrolb.";
     let needs = "If you run FerroLB 0.8.0 or older, upgrade first.";
     match facts.snapshot.installation.workload("proxy") {
         Some(proxy) if proxy.flag("cilium").contains(&"true") => {
@@ -178,7 +178,7 @@ pub(super) fn report_cost(facts: &Facts, cilium: &Cilium, plan: &mut Plan) {
         Finding::new(Reason::EbpfDatapath, "Cilium", format!("{cause} {cost}")).with_fix(format!(
             "{cure} Then run setup again. With the datapath, {gain}. See docs/cilium.md#what-a-node-failure-costs."
         ))
-    } else if is_chosen(super::datapath::ENABLED) && is_chosen(VALUE) {
+    } else if is_chosen(ENABLED) && is_chosen(VALUE) {
         let mut message = format!(
             "Its mode allows the datapath, so {gain}. Cilium's Gateways and Ingresses stay with Cilium."
         );

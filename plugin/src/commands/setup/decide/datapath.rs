@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use serde_json::{Value, json};
 
 use super::cilium::{self, Unsupported};
+use super::datapath_choice::{Datapath, ENABLED};
 use super::masquerade;
 use crate::commands::doctor::neighbors;
 use crate::commands::setup::facts::{Facts, Topic};
@@ -16,17 +17,9 @@ use crate::snapshot::cilium::Cilium;
 use crate::snapshot::workload::{Workload, is_true};
 
 pub(super) const WITHDRAW_ENDPOINTS: &str = "withdrawEndpoints";
-pub(super) const ENABLED: &str = "datapath.enabled";
 const HEALTH_URL: &str = "speaker.proxyHealthURL";
 const KUBE_PROXY_HEALTH_PORT: u16 = 10256;
 const CILIUM_HEALTH_PORT: u16 = 9879;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Datapath {
-    On,
-    Offered,
-    Off,
-}
 
 #[derive(Clone, Copy)]
 enum ServiceProxy<'a> {

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt;
 use serde_json::json;
 
-use super::datapath::Datapath;
+use super::datapath_choice::Datapath;
 use crate::commands::setup::facts::Facts;
 use crate::commands::setup::plan::Plan;
 use crate::output::{list, shell_word, short_list};
@@ -19,8 +19,7 @@ const MASQUERADE: &str = "datapath.masquerade";
 const MEANING: &str = "As with kube-proxy, pods see a node's address under externalTrafficPolicy Cluster, and the client's under \
                        Local. The node's is usually its address on the pod network, which any allowlist must admit.";
 const NEEDS: &str = "If you run FerroLB 0.8.0 or older, upgrade first.";
-const BYPASSES_CILIUM: &str =
-    "With this value, pods see their own node's address, which Cilium admits past every network policy.";
+const BYPASSES_CILIUM: &str = "With this value, pods see their own node's address, so Cilium's network policies cannot tell clients apart.";
 
 pub(super) fn choose(facts: &Facts, datapath: Datapath, plan: &mut Plan) {
     if datapath == Datapath::Off {

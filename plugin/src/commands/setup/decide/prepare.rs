@@ -3,7 +3,7 @@
 use kube::ResourceExt;
 use serde_json::json;
 
-use super::datapath::Datapath;
+use super::datapath_choice::Datapath;
 use super::k3s;
 use crate::commands::doctor::{full_nodes, neighbors, pod_security};
 use crate::commands::setup::facts::{Access, Facts};
