@@ -13,6 +13,7 @@
 //! | Another later segment, while the frontend may have connections that are older than the records | Cilium |
 //! | The SYN of a speaker's address check | Cilium |
 //! | A repeated SYN while the proxy is away, and so cannot report that its rules are gone | Cilium |
+//! | A SYN that is in a routing loop, because no rule has taken it | Cilium |
 //! | Any other, if the rules are in force and steer this frontend and client | The rules |
 //! | Any other | Cilium |
 //!
@@ -40,6 +41,10 @@ pub(super) const AWAY_AFTER: Duration = Duration::from_millis(900);
 /// How long after the proxy's last renewal new flows go to Cilium. The rules' permit for new flows lasts at least that
 /// long, so no flow reaches rules that would ignore it.
 pub(super) const NEW_FLOWS_END_AFTER: Duration = Duration::from_secs(19);
+
+/// Without rules, a node may route a VIP's packet to the router, which sends it back. A SYN that has been seen before
+/// and has a TTL below this is in such a loop, and the ICMP error at its end would make the client give up.
+const LOOPED_TTL: i32 = 10;
 
 /// The tcx verdicts: skip the interface's other programs, or run the next one.
 pub(super) const TCX_PASS: i32 = 0;
@@ -372,6 +377,9 @@ impl Program<'_> {
 
         self.code.label(Label::NotAddressCheck);
         self.code.jump_if(R0, Equal, 0, Label::NewFlow);
+        self.code.load(R1, U8, Stack, self.ttl);
+        self.code
+            .jump_if(R1, Less, LOOPED_TTL, Label::Record(Way::Cilium));
         self.code
             .jump_if(AGE, Greater, age(AWAY_AFTER), Label::Record(Way::Cilium));
     }

@@ -306,6 +306,15 @@ fn fails_toward_cilium() {
         assert_eq!(node.segment(1000, SYN), RULES);
         assert_eq!(node.segment(1000, SYN), RULES);
 
+        // The rules are gone, and a SYN goes back and forth between this node and the router.
+        for (ttl, way) in [(8, RULES), (60, RULES), (8, CILIUM)] {
+            let syn = Packet {
+                ttl,
+                ..node.packet(999, SYN)
+            };
+            assert_eq!(node.verdict(&syn.encode()), way);
+        }
+
         // The rules are gone, and the proxy has noticed.
         node.renew(Duration::ZERO, false);
         assert_eq!(node.segment(1001, SYN), CILIUM);
