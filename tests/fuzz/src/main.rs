@@ -14,6 +14,7 @@ use speaker::{netlink, router_discovery};
 
 /// Only the speaker's fuzzed modules, because the whole crate would take minutes to build.
 #[allow(dead_code, reason = "the harness opens no netlink socket")]
+#[allow(unfulfilled_lint_expectations, reason = "the types are not public here")]
 #[path = "../../../speaker/src"]
 mod speaker {
     pub mod netlink;
